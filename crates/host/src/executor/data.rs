@@ -1,11 +1,16 @@
-//! The executor's actions on the database's data. Most of them call the `Protector`, which runs the
-//! data checks: it counts the records before a restart, compares the counts afterwards, and copies or
-//! restores files while the database is stopped. Without a protector, the checks are disabled.
-//! `DataEffect` lists their steps.
+//! The executor's actions on the database's data. Most of them call the `Protector`, which runs the data
+//! checks. A host without a protector has those checks disabled. The checks have these main steps
+//! (`DataEffect`):
 //!
-//! Two kinds of saved data can be restored. A *whole copy* is the copy of the data directory that
-//! `--back-up-data` makes for a rollback. A *database backup* is written by the database itself,
-//! and restored by the operator's hook.
+//! - `Rehearse` tries the new binary on a copy of the data, while the node still serves.
+//! - `Protect` shuts clients out and counts the records before the stop. From then on, the host stores the
+//!   writes that peer databases replicate to this node.
+//! - `Compare` checks after the start that the database still has the counted records.
+//! - `Replay` delivers the stored writes to the database, and lets clients in.
+//!
+//! A rollback can restore two kinds of saved data. A *whole copy* is the copy of the data directory that
+//! `--back-up-data` makes. It belongs to the binary that wrote its files. A *database backup* is written by
+//! the database itself, and restored by the operator's hook.
 //!
 //! The *start lock* removes the installed binary's execute permission. It keeps the process manager
 //! from starting the database before its files are ready.
@@ -35,15 +40,19 @@ impl Executor {
             .map(drop)
     }
 
-    /// Returns the digest of the database's SQL files, with which a peer proves that this database has
-    /// sent it no write. `launch` has the database's arguments, which locate the files.
+    /// Returns the digest of the database's SQL files. A peer that was down compares it with the digest
+    /// from before its outage: if they are equal, the peer has missed no write from this database. `launch`
+    /// has the database's arguments, which locate the files.
     pub async fn sql_digest(&self, launch: &Launch) -> Option<Digest> {
         peers::own_sql_digest(&self.protector.as_ref()?.site, launch).await
     }
 
-    /// Fails if the restore of a database backup for the binary `target` would lose data that the plan
-    /// has not accepted. Other failures of the check are ignored here, because the drain repeats it and
-    /// handles them.
+    /// Checks a plan that will stop the database, restore a database backup and start the binary `target`.
+    /// Fails if that would lose data whose loss the operator has not accepted. Other failures are ignored
+    /// here, because the drain repeats the check and handles them.
+    ///
+    /// The check needs the daemon's login to Aegis, so a login that Aegis refused earlier gets another
+    /// attempt.
     pub(super) async fn check_restore_consent(&self, target: Digest) -> Result<(), Failure> {
         let Some(protector) = &self.protector else {
             return Ok(());
@@ -86,9 +95,8 @@ impl Executor {
                     self.await_hook().await?;
                     run().await
                 }
-                // The replay has delivered the peers' stored writes and let clients in. The commands
-                // that follow a start, such as `ExecStartPost=`, can now reach the database, so wait
-                // for their result.
+                // The replay has let clients in. The process manager's commands that follow a start, such
+                // as `ExecStartPost=`, can now reach the database, so wait for their result.
                 (DataEffect::Replay, Ok(outcome)) => self.collect_start().await.map(|()| outcome),
                 (_, result) => result,
             }
@@ -110,8 +118,9 @@ impl Executor {
         if matches!(effect, DataEffect::Rehearse(_)) {
             aegis.retry_login();
         }
-        // A release is rolled back if it refuses a login that worked before the stop. An old session
-        // does not show that the login still works.
+        // Force a new login before an update. The host rolls a release back if it refuses a login that
+        // worked before the stop, so the host must know whether the login works now. An open session does
+        // not show that, because it outlives a change of the password.
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
             && !task.is_rollback
         {
@@ -156,11 +165,12 @@ impl Executor {
         Ok(protector.has_whole_copy(installed).await)
     }
 
-    /// Whether this binary must be installed with the start lock, because files will be copied or
-    /// restored before it starts.
+    /// Whether a swap, which replaces the installed binary, must install `binary` with the start lock,
+    /// because files will be copied or restored before it starts.
     ///
-    /// `has_permit` is false for a swap that puts the running binary back, to abandon an update before
-    /// the restart. The node then keeps its current data, so no whole copy will be restored.
+    /// `has_permit` is whether the leader has permitted a restart. A swap without a permit abandons an
+    /// update, and reinstalls the binary that is still running. The node then keeps its current data, so no
+    /// whole copy will be restored.
     pub(super) async fn awaits_data(&self, binary: Digest, has_permit: bool) -> bool {
         let Some(protector) = &self.protector else {
             return false;
@@ -202,8 +212,8 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Deletes the whole copies that no rollback can use, now that `good` is saved as the last good
-    /// binary.
+    /// Deletes the whole copies that no rollback can use, now that the host has recorded the running binary
+    /// `good` as healthy.
     pub(super) async fn retire_copies(&self, good: Digest) -> Result<(), Failure> {
         match &self.protector {
             Some(protector) => protector.retire_whole_copies(good).await,
@@ -220,8 +230,8 @@ impl Executor {
     /// Fails if the process manager cannot keep the database stopped during a copy or a restore.
     async fn check_can_stay_down(&self) -> Result<(), Failure> {
         let needs = self.service_needs().await?;
-        // The plan will extend the systemd unit's stop timeout, so the unit's current timeout is no
-        // obstacle.
+        // A short stop timeout would let systemd kill the database while it saves its data. If the plan
+        // will extend that timeout, there is no need to check the unit as it is now.
         if needs.stop_guard.is_some_and(|it| it.extends_stop_timeout()) {
             return Ok(());
         }
@@ -229,8 +239,11 @@ impl Executor {
         result.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))
     }
 
-    /// Restores a database backup with the restore hook. If the database is running, a previous
-    /// daemon process already restored the backup and started it.
+    /// Restores a database backup with the operator's hook. It first takes the start lock, and cancels the
+    /// data checks of the current restart, because the backup replaces the data that they counted.
+    ///
+    /// Does nothing if the database is running. In that case an earlier daemon process has already restored
+    /// the backup and started the database.
     pub(super) async fn restore(&self, restore: &Restore) -> Result<(), Failure> {
         let running = self.process.find_process().await.map_err(process_failure)?;
         if running.is_some() {

@@ -2,8 +2,12 @@
 //! and undraining it, waiting for connections to close, flushing, and asking the peer databases
 //! whether the node has rejoined.
 //!
-//! The adapter is the client for the database's API. The protector is the component that checks the data
-//! around a restart and shuts clients out meanwhile. A host may have no protector.
+//! The `adapter` is the client for the database's API. The `protector`, which a host may lack, checks the
+//! data around a restart and shuts clients out meanwhile.
+//!
+//! A database that leads its peers gives up that role before it stops, in one of two ways. If it holds
+//! elections, the host asks it for a *leadership transfer*. If it has a fixed primary and replicas, the
+//! host performs a *handover*, which makes a replica the primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -43,8 +47,9 @@ impl Executor {
     /// serves.
     ///
     /// If the listener will make clients wait instead of refusing them, the drain can skip some of its
-    /// waits for load balancers. This records that case for `Executor::needless_waits`, together with
-    /// whether the operator's hooks may control a load balancer, which would still need time.
+    /// waits for load balancers. This function then stores the plan's ID in `clients_wait_in`. With the ID,
+    /// it stores whether the operator has drain hooks. Such hooks may control a load balancer, which would
+    /// still need time to react.
     pub(super) async fn prepare_listener(&self) {
         let Some((protector, plan)) = self.protector.as_ref().zip(self.link.active_plan()) else {
             return;
@@ -58,8 +63,9 @@ impl Executor {
             .send_replace(do_clients_wait.then_some((plan.id, has_hooks)));
     }
 
-    /// Moves the database's leadership to a peer, and drains the database. Then runs the host's
-    /// `after_drain` hook, and the `before` command of each of the plan's `hooks`.
+    /// Moves the database's leadership to a peer, and marks the node as drained through the database's API.
+    /// Then runs the host's `after_drain` hook, and the `before` command of each of the plan's `hooks`. For
+    /// Aegis, a failure to set the mark is ignored (see `DRAIN_MARK_TIMEOUT`).
     pub(super) async fn drain(
         &self,
         hooks: &[HookName],
@@ -91,13 +97,13 @@ impl Executor {
         intent.is_some_and(|intent| intent.hard_fork)
     }
 
-    /// Performs a *handover*, which moves the primary role to a replica, if the database holds no
-    /// elections. A failure is marked with `is_refusal`, which keeps even a rollback from stopping a
-    /// primary that still responds.
+    /// Performs the handover, if this kind of database needs one. A failure is marked with `is_refusal`. A
+    /// rollback ignores other failures of a drain, but after a refusal it does not stop a primary that
+    /// still responds.
     ///
-    /// Callers must not wrap this in their own timeout. That timeout would drop a hanging handover
-    /// without aborting it. It would also report an ordinary failure, which a rollback ignores, so the
-    /// primary would be stopped with the only current data.
+    /// Callers must not add a timeout of their own, for two reasons. It would stop waiting for a hanging
+    /// handover without aborting it. And its failure would lack `is_refusal`, so a rollback would go on to
+    /// stop the primary, which may have the only current data.
     async fn require_handover(&self, time_limit: Millis) -> Result<(), Failure> {
         let Some(http) = handover::required_by(&self.adapter).filter(|_| !self.is_hard_fork())
         else {
@@ -114,7 +120,8 @@ impl Executor {
         })
     }
 
-    /// Transfers the leadership of a database that would otherwise hold an election.
+    /// Asks the database for a leadership transfer, so that its stop causes no election. Does nothing in a
+    /// hard fork, or for a database that needs a handover instead.
     async fn transfer_leadership(&self) -> Result<(), AdapterError> {
         if self.is_hard_fork() || handover::required_by(&self.adapter).is_some() {
             return Ok(());
@@ -184,8 +191,9 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Waits until the database has no active client connections. A stopped database has none. With
-    /// `only_from`, it waits only for the busy connections of those load balancers.
+    /// Waits until the database has no active client connections. A stopped database has none. `only_from`
+    /// may list the addresses of load balancers. Then only their connections count, and only while they are
+    /// not idle.
     pub(super) async fn wait_drained(
         &self,
         time_limit: Millis,
@@ -260,8 +268,9 @@ impl Executor {
         hosts
     }
 
-    /// Flushes the database's buffered writes. If `hands_over_work` is set, first asks it to hand
-    /// over in-flight client work to the next process.
+    /// Flushes the database's buffered writes. It first repeats the handover or the leadership transfer. If
+    /// `hands_over_work` is set, it also asks the database to pass unfinished client work to its next
+    /// process.
     pub(super) async fn flush(
         &self,
         time_limit: Millis,
@@ -286,7 +295,8 @@ impl Executor {
     /// Asks each healthy peer database when it last saw this node. A peer that does not respond
     /// counts as unhealthy and is omitted.
     pub(super) async fn ask_peers(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
-        // For this database, its own health check is the only evidence that it has rejoined.
+        // With `LocalHealth`, the node's own health check is the evidence that it has rejoined, so no peer
+        // is asked.
         if self.adapter.rejoin_evidence() == RejoinEvidence::LocalHealth {
             return Ok(EffectOutput::Peers(BTreeMap::new()));
         }
@@ -308,9 +318,12 @@ fn poll_delay(started: Instant) -> Duration {
 
 /// Counts the connections that a drain waits for.
 ///
-/// An Aegis peer opens a connection for each SQL write, also to a drained node, so a wait for all
-/// connections from `peers` would never end. Only their `initial` ones, which were open when the wait
-/// began, count. Those may belong to a load balancer on a peer's host.
+/// `clients` are the connections that are open now, and `initial` are those that were open when the wait
+/// began. `peers` are the hosts of the peer databases.
+///
+/// An Aegis peer opens a new connection for each SQL write, even to a drained node, so a wait for every
+/// connection from `peers` would never end. A connection from a peer's host therefore counts only if it is
+/// in `initial`. It must count then, because it may come from a load balancer on that host.
 fn count_awaited(
     clients: &[SocketAddr],
     initial: &BTreeSet<SocketAddr>,

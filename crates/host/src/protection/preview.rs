@@ -64,15 +64,16 @@ impl DataPreview {
     /// Whether the cached `warnings` report a refused login that is no longer refused. An operator
     /// who has just corrected the credentials should not see the old warning.
     ///
-    /// This check may run for every preview, because the adapter (the database's client) does not resend
-    /// credentials that the database has refused.
+    /// It is safe to try the login at every preview, because the adapter (the database's client) never
+    /// resends credentials that the database has refused.
     async fn is_login_corrected(&self, warnings: &[String]) -> bool {
         warnings.contains(&count_warning(&DataError::LoginRefused))
             && self.adapter.probe_count().await != Err(DataError::LoginRefused)
     }
 
     /// Tests what the data checks need, and warns about each test that fails: counting the records, the
-    /// sandbox of the rehearsal, and the listener. The root helper runs the last two tests.
+    /// sandbox of the rehearsal, and the listener. The root helper runs the last two tests. They are
+    /// skipped if this database has no way to count its records, because its data is then not checked.
     async fn collect_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         match self.adapter.probe_count().await {
@@ -109,8 +110,8 @@ impl DataPreview {
     }
 }
 
-/// Returns the warning for a live database that cannot be counted. The checks then start its binary
-/// on a copy of the files, and count that.
+/// Returns the warning for a running database whose count has failed, for example because it refused the
+/// login. The data checks then start a second process on a copy of the files, and count the records there.
 fn count_warning(why: &DataError) -> String {
     format!("data is counted on copies, which takes longer, because {why}")
 }

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 #[serde(tag = "verb", rename_all = "snake_case")]
 pub(crate) enum Request {
     Status,
-    /// Asks the supervisor to re-execute itself if its binary was replaced. Sent when a daemon
-    /// starts, and rejected while the database is stopping.
+    /// Asks the supervisor to re-execute itself if the aegis-updates binary has been replaced since it
+    /// started. A daemon sends this at startup. The supervisor rejects it while the database is stopping.
     #[serde(rename = "renew")]
     Reexec,
     /// Stops the database, and waits up to `timeout_ms` for its exit. The stop signal is sent only
@@ -92,13 +92,13 @@ pub struct Status {
     /// The number of automatic restarts since this supervisor started.
     pub restarts: u64,
     pub last_exit: Option<ProcessExit>,
-    /// Set after five failures in five minutes. The supervisor keeps restarting the database.
+    /// Set once the database has failed five times in five minutes. The supervisor still restarts it.
     pub crash_loop: bool,
     /// Why the database is down although it should be up, or why it runs a binary other than the
     /// installed one.
     pub problem: Option<String>,
-    /// Whether a built-in supervisor started the running process. If not, the process has settings
-    /// that did not come from the configuration.
+    /// Whether this supervisor or an earlier one started the running process. If not, the process was
+    /// started some other way, and its settings did not come from the configuration.
     #[serde(rename = "is_ours")]
     pub started_by_supervisor: bool,
     /// `None` until the supervisor has first compared its configuration with the running process.

@@ -1,8 +1,8 @@
 //! Describes the copies of a node's data directory that its host keeps.
 //!
-//! The host copies the files while the database is stopped for a restart, so that a rollback or an
-//! operator can restore them. A *model* is a kind of data, such as `sql`, whose files can be
-//! restored alone.
+//! The host copies the files while the database is stopped for a restart, so that a rollback or an operator
+//! can restore them. A restore overwrites the current files, so the host first saves those in another copy
+//! (`CopyKind::Replaced`). A *model* is a kind of data, such as `sql`, whose files can be restored alone.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,17 @@ use crate::base::digest::Digest;
 /// How long a copy is kept after its plan has ended.
 pub const COPY_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// The copies that a later restart must not delete to make room for its own copy, because they hold the
-/// only instance of some data or were the source of a restore. Each copy maps to one of these values:
+/// The copies that the host must not delete to make room for a new one. A copy is *retained* in this way if
+/// it holds data that exists nowhere else, or if it was the source of a restore. The value determines
+/// whether the copy expires:
 ///
 /// | Value | Meaning |
 /// |---|---|
-/// | `Some(unix_ms)` | The copy expires like any other, after `COPY_KEPT_MS`. `unix_ms` is when it was retained. The expiry does not use that time, because the clock may jump |
-/// | `None` | The copy holds records whose loss no operator has accepted, so it never expires |
+/// | `Some(unix_ms)` | It expires after `COPY_KEPT_MS`, like any other copy |
+/// | `None` | It never expires, because it holds records whose loss no operator has accepted |
+///
+/// `unix_ms` is when the copy was retained. It does not affect the expiry: the host measures a copy's age
+/// by adding up elapsed time, because the wall clock may jump.
 pub type Retained = BTreeMap<CopyId, Option<u64>>;
 
 /// Why a copy was made, which determines how it is used and when it expires.

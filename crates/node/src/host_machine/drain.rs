@@ -1,5 +1,6 @@
-//! The steps that take a node out of rotation before its binary is swapped: `Draining`, `Flushing` and
-//! `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
+//! The steps before a node's binary is swapped: `Draining` takes the node out of rotation, `Flushing` makes
+//! the database write its buffers, and `BackingUp` secures the old binary and the data. An operator's drain
+//! swaps no binary. It goes from `Draining` to `Drained`, and waits there.
 //!
 //! `Work` is the ledger's record of the intent that the host is carrying out. Each `drive_` function
 //! advances it within one step, which consists of numbered *parts* (see `part`). The work ends with its
@@ -7,9 +8,10 @@
 //! returns the node to rotation unchanged (a *revert*). A database that is down is neither drained nor
 //! flushed.
 //!
-//! An *export* saves what the database holds only in memory, such as its secrets, so that the next
-//! process can import it. An update leaves that to the data checks (`data_checks`). An operator's drain,
-//! which usually precedes a reboot, and the restore of a database backup export in `Draining`.
+//! An *export* saves what the database holds only in memory, such as its secrets, so that the next process
+//! can import it. In an update, the data checks (`data_checks`) make the export. Two kinds of work have no
+//! data checks before the stop, and so export during `Draining`: an operator's drain, which usually
+//! precedes a reboot, and a rollback that restores a database backup.
 //!
 //! A failure is a *refusal* (`is_refusal`) if the host found it unsafe to continue: the stop would lose
 //! data that the operator has not accepted, or a primary could not hand its role to a replica.
@@ -36,9 +38,9 @@ use super::work::answer_if_satisfied;
 use super::{data_checks, failure, probes, reports, revert, work};
 use crate::data::procedure::RebootNote;
 
-/// Takes the node out of rotation: reports it as not ready, waits up to `drain_grace` for load balancers
-/// to notice, runs the drain action, and waits for client connections to close. An operator's drain or a
-/// restore then checks what a stop would lose, and exports the secrets.
+/// Takes the node out of rotation: reports it as not ready, waits up to `drain_grace` for load balancers to
+/// notice, runs `Effect::Drain` (the database's drain call and the operator's hooks), and waits for client
+/// connections to close. Then makes the export, if `exports_in_drain` requires it.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -83,7 +85,7 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             only_running: context.skips(work, BalancerWait::Drain),
             timeout: deadlines.drain,
         }),
-        // With `for_reboot`, the flush action checks what a stop would lose, and makes the export.
+        // With `for_reboot`, `Effect::Flush` checks what a stop would lose, and makes the export.
         DrainPart::Export if exports_in_drain(work) => context.run_for_work(Effect::Flush {
             timeout: deadlines.flush,
             hands_over_work: false,
@@ -93,14 +95,17 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
     }
 }
 
-/// Whether the export is a part of the drain, because no data checks precede the stop.
+/// Whether the work makes its export during `Draining`: it is an operator's drain, or restores a database
+/// backup.
 fn exports_in_drain(work: &Work) -> bool {
     work.intent.goal == Goal::Drain || work.intent.backup_to_restore.is_some()
 }
 
-/// Handles a completed export, and reports what a reboot keeps and loses. It also marks the data as
-/// unverified, so that the data checks run before clients return. They import the export, and replay any
-/// writes from peers that were stored in the meantime.
+/// Handles a completed export, and reports what a reboot keeps and loses.
+///
+/// It marks the data as unverified, so that the data checks run and import the export before clients
+/// return. It also records whether the host now stores the writes that peers replicate to this node
+/// (`holds_writes`), because those must be replayed later.
 pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
     context.ledger.data.is_unverified = true;
     context.ledger.data.holds_writes |= outcome.protection.holds_writes;
@@ -116,7 +121,8 @@ pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     if failure.is_refusal {
         return;
     }
-    // This stop is for the restore of a backup, so the note must not mention a reboot.
+    // A rollback exports here only because it restores a database backup. No reboot follows, so the note
+    // must not mention one.
     if context.work().is_some_and(Work::is_rollback) {
         return report_notes(context, vec![NodeFinding::notice(&failure.detail)], None);
     }
@@ -128,8 +134,9 @@ pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     );
 }
 
-/// Reports data that a restart outside an update has lost. If the operator has accepted that loss for
-/// the drain or restore in progress, it is only a note, which needs no acknowledgement.
+/// Reports data that was lost in a restart outside an update, such as a reboot. An operator must normally
+/// acknowledge such a report. If the work in progress is a drain or a backup's restore for which the
+/// operator has accepted this loss, the report is only a note.
 pub(super) fn report_unless_accepted(context: &mut StepContext, lost: LostData) {
     let is_accepted = context.work().is_some_and(|work| {
         let policy = work.intent.data_policy.as_ref();
@@ -188,9 +195,9 @@ fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failur
 /// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this is a
 /// rollback, because a broken database must not block its own replacement.
 ///
-/// A refusal here means that the database is a primary and could not hand that role over. It is never
-/// ignored while the database responds, because a primary that restarts without its newest data would
-/// overwrite its replicas.
+/// The exception is a refusal, which here means that the database is a primary and could not hand that role
+/// over. The work then fails if the database still responds, even in a rollback. A primary that restarts
+/// without its newest data would overwrite its replicas.
 fn handle_tolerable_failure(
     context: &mut StepContext,
     work: &Work,
@@ -236,9 +243,9 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
     }
 }
 
-/// Runs the last step before the swap. It prepares any binary that is still missing (usually none). It
-/// then runs `protect_data`, the data checks' work before the stop, and retries that after a temporary
-/// error.
+/// Runs the last step before the swap. It calls `prepare_files`, which usually has nothing left to do. It
+/// then calls `protect_data`, in which the data checks shut clients out and count the records.
+/// `retry_protection` repeats that call after a temporary error.
 pub(super) fn drive_backing_up(
     context: &mut StepContext,
     work: &Work,
@@ -310,9 +317,9 @@ pub(super) fn prepare(context: &mut StepContext, work: &Work, target_digest: Dig
     })
 }
 
-/// Before a rollback that was granted because the node was unhealthy, checks that the node still needs
-/// it. Reverts if the node has recovered, and waits if there is no recent probe. Returns `None` if the
-/// work may continue.
+/// The leader may grant a rollback because the node is unhealthy. For such a rollback, this function checks
+/// that the node is still unhealthy. It reverts if the node has recovered, and waits if there is no recent
+/// probe. Returns `None` if the work may continue.
 ///
 /// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node could take
 /// down too many.

@@ -88,8 +88,9 @@ parts! {
     /// The parts of `Staging`: check the node, download the binary, and try it on a copy of the data.
     pub(super) StagingPart { Preflight = 0, Fetch = 1, Rehearse = 2; Done = 3 }
 
-    /// The parts of `Accepted` and `BackingUp`: save the old binary for a rollback, and prepare the new
-    /// one. If no backup is needed, the `BackUp` part already prepares the new binary.
+    /// The parts of `Accepted` and `BackingUp`. `BackUp` saves the old binary for a rollback, and `Prepare`
+    /// prepares the new one. If the old binary need not be saved, the host prepares the new one during
+    /// `BackUp`.
     pub(super) FilesPart { BackUp = 0, Prepare = 1; Done = 2 }
 
     /// The parts of `Draining`. `Export` saves the secrets that a stop would erase. It runs only in an
@@ -99,7 +100,7 @@ parts! {
     /// The parts of `Flushing`.
     pub(super) FlushPart { Flush = 0; Done = 1 }
 
-    /// The parts of `Swapping`.
+    /// The parts of `Swapping`: check the prepared binary, and swap it in.
     pub(super) SwapPart { VerifyFile = 0, Rename = 1; Done = 2 }
 
     /// The parts of `Restarting`. `AskPeers` records when the peers last saw the stopped database, so
@@ -113,17 +114,18 @@ parts! {
     /// The parts of `Soaking`, in which the updated node serves and must stay healthy for a while.
     pub(super) SoakPart { Check = 0; Done = 1 }
 
-    /// The parts of `Reverting`. `Prepare` and `Swap` reinstall the running binary, if the work has
-    /// replaced it.
+    /// The parts of `Reverting`. If the work has already swapped in a new binary while the old process
+    /// still runs, `Prepare` and `Swap` put the old binary back. `RemovePrepared` deletes a prepared binary
+    /// that was never swapped in.
     pub(super) RevertPart { Prepare = 0, Swap = 1, ResumeSupervisor = 2, RemovePrepared = 3, Undrain = 4; Done = 5 }
 
-    /// The parts of a *restore*, in which the host returns an unhealthy database to an earlier binary
-    /// outside a plan. The swap precedes the stop, so that a process manager that restarts the database
-    /// immediately runs the restored binary.
+    /// The parts of a *binary restore*, in which the host returns an unhealthy database to an earlier
+    /// binary outside a plan. The swap comes before the stop, because a process manager may restart the
+    /// database at once, and must then find the restored binary.
     pub RestorePart { Prepare = 0, Swap = 1, Stop = 2; Start = 3 }
 
-    /// The parts of undoing such a restore after it was abandoned: they reinstall the binary that it
-    /// replaced.
+    /// The parts of undoing a binary restore that the host has abandoned. They put back the binary that was
+    /// installed before the restore.
     pub UndoPart { Prepare = 0, Swap = 1; Done = 2 }
 }
 

@@ -17,8 +17,8 @@ use super::input::{HealthProbe, Process};
 use super::ledger::{KnownDatabase, Work};
 use super::{binaries, exits, reports, requested_stop};
 
-/// Stores a probe result, and updates what depends on it: the record of the database's exits, the run
-/// of good or bad probes, and the last binary that was seen healthy. Reports an external change if
+/// Stores a probe result, and updates what depends on it: the record of the database's exits, the streak of
+/// consecutive good or bad probes, and the last binary that was seen healthy. Reports an external change if
 /// there is one.
 pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     let stored_probe_ms = context
@@ -50,7 +50,8 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     if let Some(detail) = external_change {
         reports::report(context, Report::Noticed(Notice::ExternalChange { detail }));
     }
-    // Follow a stop that an operator has requested, and report if the database is back after an exit.
+    // If an operator has stopped the database on purpose, update the ledger's record of that stop. If the
+    // database is back after an exit, report that.
     requested_stop::track(context);
     exits::report_recovery(context);
 }
@@ -92,8 +93,9 @@ fn detect_restart(context: &mut StepContext, probe: &HealthProbe) -> Option<Stri
         return None;
     }
     let is_drained = context.work().is_some_and(Work::is_drained);
-    // An operator's restart through the process manager is no crash. It still counts during a plan's
-    // step, because it interrupts the verification.
+    // An operator's restart through the process manager does not count towards a crash loop. The exception
+    // is a restart while the work is in one of its steps, because it interrupts the host's verification of
+    // the database.
     let is_harmless_request = probe.manager.started_on_request && context.ledger.step().is_none();
     if !(is_drained || is_harmless_request || context.ledger.is_stopped_on_request()) {
         context.memory.record_restart(probe);
@@ -126,7 +128,8 @@ fn detect_other_running_binary(expected: &KnownDatabase, probe: &HealthProbe) ->
     ))
 }
 
-/// Describes a change of the installed file, and records that binary as external.
+/// Describes an unexpected change of the installed file. Also records in the ledger that this host did not
+/// install the new binary, so that `isolation` can replace it if the database is unhealthy.
 fn detect_other_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
     let installed = probe.database.installed?;
     let before = context.ledger.expected.installed?;
@@ -167,9 +170,9 @@ impl HealthProbe {
         self.database.serves(binary)
     }
 
-    /// Returns the time since the probe finished. The probe's own waits, for the process manager and
-    /// for the database's response, do not count. Otherwise, if either were slow, every probe would be
-    /// too old to act on.
+    /// Returns the time since the probe finished. The probe began at `at_ms`, and then waited for the
+    /// process manager (`inspected_ms`) and for the database (`waited_ms`). If the age included those
+    /// waits, a slow manager or database would make every probe too old to act on.
     pub(crate) const fn age_ms(&self, now_ms: u64) -> u64 {
         let asked_ms = self.at_ms.saturating_add(self.inspected_ms);
         now_ms.saturating_sub(asked_ms.saturating_add(self.waited_ms))

@@ -11,6 +11,8 @@
 //! - A peer's *baseline* is the time at which it last saw the old process. The later `Rejoining` step
 //!   waits until the peers have seen the node after that time.
 //! - In a *hard fork*, all nodes stop before any starts.
+//! - The *data checks* run `DataEffect::Protect` before the stop. It shuts clients out with firewall rules,
+//!   counts the records, and decides whether the target may start on the data.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -39,8 +41,8 @@ const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
 /// The delay before a failed start is retried.
 const START_RETRY_INTERVAL: Millis = Millis(1_000);
 
-/// What a piece of work records about the process that it replaces. The fields outlast the restart,
-/// because the handling of a failure reads them.
+/// What the work records about its restart of the database. The fields stay set after the restart, because
+/// the code that handles a failed update or rollback reads them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     /// The process that the restart must replace.
@@ -48,8 +50,8 @@ pub struct Restart {
     /// The binary that was using the data when the work first reached its commit point.
     #[serde(default, rename = "ran")]
     pub previous_binary: Option<Digest>,
-    /// In a rollback, the binary to reinstall if the target does not start, so that the node does not
-    /// stay down.
+    /// In a rollback, the binary that ran before the rollback began. If the rollback's target does not
+    /// start, the host reinstalls this binary, so that the node does not stay down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_binary: Option<Digest>,
     /// How the data is protected during the restart. `None` until `DataEffect::Protect` has run.
@@ -104,7 +106,8 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
     }
     match permits::poll_permit(context, PermitKind::Restart) {
         PermitStatus::Waiting => Flow::Wait,
-        // No node has stopped yet, so failing abandons the hard fork on all of them.
+        // In a hard fork, an update whose permit request has expired fails. No node has stopped yet, so the
+        // failure abandons the hard fork on all nodes.
         PermitStatus::Expired { reason } if work.intent.hard_fork && !work.is_rollback() => {
             failure::fail(context, Step::Swapping, Class::Unreachable, reason)
         }
@@ -139,9 +142,11 @@ fn resume_swap(context: &mut StepContext, target_digest: Digest) -> Flow {
 /// Passes the commit point: records the swap in the ledger, and then renames the file before the permit
 /// expires at `not_after_ms`.
 ///
-/// Three last checks come first. The work reverts if it is the rollback of an unhealthy node that has
-/// since recovered, or if the database has become its replication group's primary. It fails if that
-/// group does not accept the target's version.
+/// Three last checks come first:
+///
+/// - If the work rolls back an unhealthy node that has since recovered, it reverts.
+/// - If the database's peers do not accept a version as old as the target's, the work fails.
+/// - If the database has become the primary of its peers since the drain, the work reverts.
 fn commit_swap(
     context: &mut StepContext,
     work: &Work,
@@ -247,18 +252,19 @@ fn must_stop_again(
 ) -> bool {
     let part = RestartPart::from(work.progress.part);
     let is_after_stop = matches!(part, RestartPart::AskPeers | RestartPart::Start);
-    // Repeat the stop only if no action has completed since this daemon started. Without that limit, a
-    // manager that always starts another binary would cause endless stops.
+    // Repeat the stop only right after the daemon has started, before it has completed any action
+    // (`changed_ms` is when the last one ended). Otherwise a manager that always starts another binary
+    // would cause endless stops.
     let has_run_no_effect = Some(context.memory.changed_ms) == context.memory.started_ms;
     let runs_other = probe.database.digest.is_some_and(|it| it != target);
     let is_installed = probe.database.installed == Some(target);
-    // In a hard fork or a restore from a database backup, the node may not change its binary on its
-    // own.
+    // `is_independent` is false in a hard fork, and if a database backup is restored. In those cases the
+    // host may not repeat a restart on its own.
     let is_own_rollback = work.is_rollback() && work.is_independent();
     is_own_rollback && is_after_stop && has_run_no_effect && is_installed && runs_other
 }
 
-/// Stops the old process, after any data checks that are still due (`protection`). A failed stop is
+/// Stops the old process, after running `DataEffect::Protect` if that is still due. A failed stop is
 /// ignored if the database is down anyway.
 fn stop(
     context: &mut StepContext,
@@ -272,9 +278,9 @@ fn stop(
         return flow;
     }
     if let Some(failure) = &work.progress.failure {
-        // The failure may come from the repeated data checks and not from the stop. Continue only if
-        // those checks have decided or are disabled. Otherwise the target would start unchecked on
-        // files that another binary has written.
+        // The failed action is either the stop or, after `must_stop_again`, the repeated `Protect`.
+        // Continue only if `Protect` has succeeded or the data checks are disabled. Otherwise the target
+        // would start unchecked on files that another binary has written.
         let is_decided =
             work.restart.protection.is_some() || work.intent.checked_policy().is_none();
         return match context.fresh_probe() {
@@ -319,11 +325,12 @@ fn stop(
     })
 }
 
-/// Builds the action that starts the database outside the `Restarting` step, during a recovery or a
-/// cleanup.
+/// Builds the action that starts the binary `digest` outside the `Restarting` step. The host needs it to
+/// clean up after work that has ended, and for a *recovery*, in which it restarts a failing database
+/// without instructions from the leader.
 ///
-/// If the work has installed this binary and never started it, the action includes the work's
-/// `data_copy`, without which the release could not be rolled back.
+/// This may be the first start of a binary that the work has installed. The action then also makes the
+/// work's `data_copy`, without which the release could not be rolled back.
 pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
     let is_first_start =
         |work: &&Work| context.ledger.binaries.swapped && work.target_digest() == Some(digest);
@@ -333,8 +340,8 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
         launch_config: LaunchConfig::Previous { plan: None },
         copy: unstarted_work.and_then(Work::data_copy),
         restore: None,
-        // Start without the firewall rules if a recovery has already failed to start the earlier binary
-        // with them.
+        // If a recovery is reinstalling an earlier binary, and a start of that binary has already failed,
+        // the firewall rules may be the cause. `steps_aside` removes them for this start.
         steps_aside: context.ledger.is_restoring()
             && context.memory.recovery.stage == RestoreStage::FailedToStart,
         timeout: revert::deadlines(context).start,
@@ -346,8 +353,9 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
 fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(failure) = &work.progress.failure {
-        // If the data checks have refused the target, no retry can succeed. A rollback then records the
-        // binary that it has stopped, so that the host can start that one again.
+        // A refusal means that the data checks forbid starting the target on these files, so no retry can
+        // succeed. In a rollback, record the stopped binary as `working_binary`, so that the host starts it
+        // again.
         if failure.is_refusal {
             fallback::record_stopped_binary(context, work);
         }
@@ -440,9 +448,9 @@ impl Work {
     /// Returns the copy of the data directory that `roll --back-up-data` makes before the start, or
     /// `None` if the plan does not ask for one.
     ///
-    /// A copy is labeled with the binary whose data it holds, and is restored when that binary next
-    /// starts. The label is therefore never the update's target: each later start of the target would
-    /// restore the copy, and discard the writes since.
+    /// The copy is labeled with the binary whose data it holds, and a rollback to that binary restores it.
+    /// The label must not be the update's target, or a later return to the target would restore the old
+    /// data and discard all writes since.
     pub fn data_copy(&self) -> Option<DataCopy> {
         let Goal::Update {
             target,

@@ -1,10 +1,11 @@
 //! Passes facts about the database's binaries between the health probes and the `RunMonitor`, the task
 //! that watches the database between planned restarts.
 //!
-//! An operator can replace the binary by hand, outside a plan. Each probe records which binaries are
-//! running and installed. The monitor checks whether they can read the existing data, and then marks them
-//! as *examined*. Health samples carry that mark to the leader, which advises the operator to accept a
-//! replaced binary only after the check.
+//! An operator can replace the binary by hand, outside a plan. Each probe therefore records which binary is
+//! running and which is installed. The monitor checks whether those two binaries can read the existing
+//! data, and then marks them as *examined*, whatever the result. The host's health samples carry the mark
+//! to the leader. The leader waits for it before it advises the operator to accept the replacement as the
+//! node's binary.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -18,7 +19,7 @@ use aegis_updates_node::data::follow_up::Binaries;
 pub struct ProbedBinaries {
     /// The binaries of the last probe, if it found a healthy database.
     last: Mutex<Option<Binaries>>,
-    /// The digests of the latest binaries whose check has ended, or that need no check.
+    /// The digests that the monitor last marked as examined. It also marks binaries that need no check.
     examined: Mutex<BTreeSet<Digest>>,
 }
 
@@ -37,8 +38,8 @@ impl ProbedBinaries {
         *self.last.locked()
     }
 
-    /// Returns the examined binaries for a health sample. Returns `None` while the database is not
-    /// healthy, because no check runs then, and the leader must not wait for one.
+    /// Returns the examined binaries for a health sample. Returns `None` while the database is not healthy.
+    /// The monitor examines nothing then, and `None` tells the leader not to wait for the mark.
     pub(in crate::protection) fn examined(&self) -> Option<BTreeSet<Digest>> {
         self.get().map(|_| self.examined.locked().clone())
     }

@@ -1,9 +1,13 @@
 //! Finds the settings with which the database would next start, and refuses the changes that a plan
 //! cannot make safely. Both a plan and its preview use this module.
 //!
-//! The settings are the database's arguments and variables. An *edit* is the difference between the
-//! next settings and the current ones. An operator makes it in the daemon's configuration, in a
-//! systemd unit, or in PM2's *ecosystem file*, the script that declares PM2's applications.
+//! The settings are the database's arguments and environment variables. An *edit* is the difference between
+//! the next settings and the current ones. An operator makes it in the daemon's configuration, in a systemd
+//! unit, or in PM2's *ecosystem file*, the script that declares PM2's applications.
+//!
+//! An edit in systemd or PM2 is *drift*: a change outside aegis-updates, which a plan applies only with
+//! `--allow-drift`. The daemon finds most drift by probing the process manager periodically. That probe
+//! does not read an ecosystem file, or a file that the daemon's own systemd sandbox hides from it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,16 +30,16 @@ use crate::protection::launcher::Helper;
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NextStart {
     pub source: Source,
-    /// How to start the database in the rehearsal, the test run on a copy of its data. This has the next
-    /// settings, or the running ones if the next cannot be determined.
+    /// How to start the database in the rehearsal, the test run on a copy of its data. It has the next
+    /// settings. If those cannot be determined, it has the settings of the running process.
     pub launch: Launch,
     /// The current settings, to which `edit` applies.
     pub before: LaunchSettings,
     pub edit: Edit,
     /// The edit as a phrase that completes "starts the database …". `None` if nothing changes.
     pub description: Option<String>,
-    /// The systemd unit has an environment file that the daemon's sandbox hides. The daemon's periodic
-    /// check of the unit therefore cannot notice this edit.
+    /// The database's unit has an environment file that the daemon cannot read, so the periodic probe
+    /// cannot notice this edit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unprobed: bool,
 }
@@ -76,8 +80,9 @@ impl NextStart {
 
     /// Describes a start by the built-in supervisor, with the configured `launch`.
     ///
-    /// Some databases overwrite their own arguments while they run, so a comparison with `running` could
-    /// find a false edit. The caller then clears `must_compare`, and the result has no edit.
+    /// Some databases overwrite their own command line while they run, which would look like an edit. For
+    /// such a database, the caller passes `must_compare` as false unless the supervisor reports a change.
+    /// The result then has no edit.
     pub(super) fn configured(running: &Launch, mut launch: Launch, must_compare: bool) -> Self {
         // If the configuration names no user, keep the running database's. The rehearsal would otherwise
         // run as the daemon's user.
@@ -85,9 +90,9 @@ impl NextStart {
         if !must_compare {
             return Self::new(Source::Configuration, &launch.clone(), launch);
         }
-        // A process that was started by hand also has the variables of a login session. Their absence
-        // from the configuration is not an edit, so compare only the database's own and the configured
-        // ones.
+        // A process that was started by hand also has the variables of a login session. Their absence from
+        // the configuration is not an edit. So compare a variable only if it is meant for the database, or
+        // if the configuration sets it.
         let database_variables: BTreeMap<_, _> = running.database_variables().collect();
         let mut comparable = running.clone();
         comparable.environment.retain(|name, _| {
@@ -109,10 +114,7 @@ impl NextStart {
         })
     }
 
-    /// Whether the edit is *drift* that only this module can find. Drift is a change outside
-    /// aegis-updates, which a plan applies only with `--allow-drift`. The daemon's periodic check of the
-    /// process manager finds other drift, but sees neither an ecosystem file nor a file that the sandbox
-    /// hides.
+    /// Whether the edit is drift that the periodic probe misses. The probe itself reports all other drift.
     pub(crate) fn is_drift(&self) -> bool {
         !self.edit.is_empty()
             && (self.is_unprobed || matches!(self.source, Source::Ecosystem { .. }))
@@ -162,7 +164,8 @@ impl NextStart {
             Ok(found) => found,
             Err(note) => (Source::Unknown, Edit::default(), vec![note]),
         };
-        // PM2 starts a wrapper, which may give the database other settings than those that PM2 shows.
+        // If PM2 starts the database through a wrapper script, that script may pass other settings than
+        // those that PM2 shows.
         if !stored.is_direct {
             notes.push(Note::Hidden(Hidden::Wrapper));
         }

@@ -1,8 +1,9 @@
 //! Converts a `Carry` to and from its stored form.
 //!
-//! Aegis loses its secrets at a restart, so the host *exports* them to a file and *imports* them into the
-//! next process. The `Carry` records what the export holds, which process has the secrets, and what remains
-//! to be done after that process has exited (its `Debt`).
+//! Aegis normally loses its secrets at a restart, so the host *exports* them to a file and *imports* them
+//! into the next process. The `Carry` records what the export holds, and which process has the secrets (the
+//! *holder*). After the holder has exited, it also records a `Debt`: the host must import the export, check
+//! whether secrets were lost, or do both.
 //!
 //! In memory, a `Carry` is an enum, so that each state has only its own data. The stored form keeps the
 //! flat fields that earlier releases wrote. Every field has a default, so the files of those releases still
@@ -15,8 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::state::{Carry, Contents, Debt, Holder};
 use super::{Export, Run};
 
-/// The stored form of a `Carry`. The fields `holder`, `is_import_due` and `may_have_lost` select the enum's
-/// variant. The other fields are those of `Contents`.
+/// The stored form of a `Carry`. `is_import_due` and `may_have_lost` encode the `Debt`. The debt and
+/// `holder` together select the enum's variant. The other fields are those of `Contents`, the data that
+/// every variant has.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
@@ -28,24 +30,27 @@ pub(super) struct Stored {
     is_export_partial: bool,
     /// The export must still be imported into a process.
     is_import_due: bool,
-    /// A process has exited with secrets that the export may lack. The host must still check whether the
-    /// next process has read them from the database's files.
+    /// A holder has exited, and may have had secrets that the export lacks. They are lost unless the next
+    /// process reads them from the database's own files, which the host has yet to check.
     may_have_lost: bool,
-    /// The kinds of data whose loss has not been reported yet.
+    /// The kinds of data, such as `vault` (the secrets), that were lost. The host has yet to report the
+    /// loss.
     lost: BTreeSet<String>,
     /// The export was made while systemd stopped the holder, and has not been imported yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_from_stop: bool,
-    /// The database's version and settings keep its secrets in its files.
+    /// With its version and settings, this database reads its secrets back from its files after a restart.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_secrets: bool,
-    /// The process into which an unfinished import has begun.
+    /// The process into which the host has begun an import that has not finished.
     #[serde(skip_serializing_if = "Option::is_none")]
     import_target: Option<Run>,
-    /// `may_have_lost` concerns only changes after a complete export, and there may have been none.
+    /// The export was complete when it was made. `may_have_lost` is then only about secrets that clients
+    /// may have changed between the export and the exit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     doubts_only_recent_changes: bool,
-    /// Like `lost`, for the kinds of data that were exported and may lack only the changes since then.
+    /// The kinds of data that were exported, but may have lost the changes made after the export. The host
+    /// has yet to report that.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     outdated: BTreeSet<String>,
 }

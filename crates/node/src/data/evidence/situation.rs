@@ -5,8 +5,9 @@
 //! files. A binary that has started since is *unverified*. The *live files* are those in the data
 //! directory. A *fence* is an unbroken period in which the host shuts all clients out.
 //!
-//! Only `Fenced` lets the origin's copy replace the live files without the operator's consent. It
-//! needs proof that no client has written, so any doubt yields `Exposed`.
+//! The host may replace the live files with the origin's copy without the operator's consent only if no
+//! client has written since that copy was made. One fence that has lasted since then proves this
+//! (`Situation::Fenced`). Without that proof, clients are assumed to have written (`Situation::Exposed`).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ use crate::data::records::{Records, Restart};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Situation {
-    /// Only a verified binary has run on the live files. Ends with the next planned start.
+    /// Only a verified binary has run on the live files, so they can be trusted. This holds until the host
+    /// next starts a binary for a plan.
     Verified,
     /// An unverified binary has run, and clients were shut out throughout. The live files may be
     /// damaged, and hold nothing that `copy` lacks. Ends when the data is verified or the fence ends.
@@ -26,23 +28,27 @@ pub(crate) enum Situation {
         /// An earlier attempt converted data into an older binary's format. Restoring the copy undoes
         /// that.
         was_converted: bool,
-        /// The records that the unverified binary lost, if that same binary is about to be started again.
+        /// The records that the last attempt lost, if its unverified binary is about to be tried again.
+        /// Otherwise empty. The host assumes that the binary would lose them again.
         lost_by_target: Vec<Loss>,
     },
     /// An unverified binary has run, and clients may have written through it. The live files lack the
     /// records in `missing`, and no copy is known to be current. Ends when the data is verified.
     Exposed {
         missing: Vec<Loss>,
-        /// The models (kinds of data) in which an earlier attempt lost records without consent.
-        /// New records can hide that loss from a count.
+        /// The models (kinds of data) in which an earlier attempt lost records without consent. Their
+        /// counts prove nothing, because clients may have added as many records as were lost.
         suspect: BTreeSet<String>,
     },
 }
 
 impl Situation {
-    /// Classifies the restart in `records`, the host's durable state of the data checks, for a start of
-    /// the binary `target`. `fence` is the current fence. `in_memory` are the models that have no lasting
-    /// files, such as the secrets, which the host exports from one process and imports into the next.
+    /// Returns the situation before a start of the binary `target`.
+    ///
+    /// - The argument `records` is the host's stored state, including the restart in progress.
+    /// - `fence` is the current fence, if there is one.
+    /// - `in_memory` are the models that a restart erases, such as the secrets. The host exports them from
+    ///   one process, and imports them into the next.
     pub(crate) fn of(
         records: &Records,
         fence: Option<&Fence>,
@@ -51,16 +57,19 @@ impl Situation {
     ) -> Self {
         let restart = match records.restart() {
             Some(Restart::Planned(_)) | None => return Self::Verified,
-            // A `--back-up-data` copy holds the whole directory, so restoring it gives a verified binary
-            // its own files back. An interrupted restore leaves mixed files, but `Step::require_repair`
-            // then permits only a start that repeats the restore. If the copy is gone, the mixed files
-            // are all that is left to trust.
+            // The last attempt restored a copy that `roll --back-up-data` made. Such a copy is the whole
+            // directory as a verified binary left it, so the live files are verified again.
+            //
+            // This arm also covers an interrupted restore, which leaves a mix of old and new files. While
+            // the copy exists, `Step::require_repair` allows only a start that repeats the restore. If the
+            // copy is gone, there are no better files than the mixed ones.
             Some(restart) if restart.restores_backup() => return Self::Verified,
             Some(restart) => restart,
         };
         let mut missing = restart.missing().to_vec();
         if records.carry().is_import_due() {
-            // The import is still to come, so the export has these records and they are not lost.
+            // The host has yet to import the in-memory models. Their records are missing from the database,
+            // but safe in the export.
             missing.retain(|loss| !in_memory.contains(&loss.model));
         }
         match &restart.origin().copy {

@@ -26,8 +26,11 @@ use super::situation::Situation;
 /// unlikely to happen at several saves in a row.
 const SAVES_MAX: usize = 3;
 
-/// Returns the live records that neither the target nor the writer has found in the files.
-/// `torn` are the models whose files changed while they were copied for a trial.
+/// Returns the records of the running database that neither the target nor the writer has found in the
+/// files. `target` and `writer` are the counts from their trials.
+///
+/// Two groups of models are not checked at all: those whose loss the operator has accepted, and the `torn`
+/// ones, whose files changed while they were copied for a trial.
 pub(super) fn find(
     facts: &Facts,
     target: &Reading,
@@ -38,10 +41,11 @@ pub(super) fn find(
         return Ok(Vec::new());
     };
     let checked = live.only(|model| {
-        // An approximate count, or a model that Aegis saves late, may differ from the files without a
-        // loss.
+        // Skip the models whose counts may differ from the files without a loss: an approximate count, or a
+        // model that Aegis writes to disk only later.
         let files_may_lag = live.is_approximate(model) || live.awaits_save(model, writer);
-        // `decision` reports the models whose save has failed, and those that are only in memory.
+        // Also skip the models whose save has failed, and those that are only in memory, because the module
+        // `decision` reports those losses.
         let is_reported = live.unsaved.contains(model) || !facts.is_stored(model);
         !(torn.contains(model) || files_may_lag || is_reported || facts.consent_covers(model))
     });
@@ -57,8 +61,9 @@ pub(super) fn find(
     suspects.retain(|model, item, count| count > writer.count(model, item).unwrap_or(0));
 
     let is_saved = suspects.models.is_empty() && renamed.is_empty();
-    // If an earlier restart has not passed its checks, the node is out of rotation. Waiting for saves
-    // would prolong that outage, so the suspects are dropped.
+    // A situation other than `Verified` means that an earlier restart has not passed its checks, so the
+    // node is out of rotation. Confirming the suspects takes a wait for saves, which would prolong that
+    // outage. No loss is reported then.
     if is_saved || facts.situation != Situation::Verified {
         return Ok(Vec::new());
     }
@@ -69,7 +74,8 @@ pub(super) fn find(
     }
 }
 
-/// Returns the losses among the `suspects` and the seemingly `renamed` tables.
+/// Returns the losses among the `suspects` and the seemingly `renamed` tables. `live` has the running
+/// database's counts.
 fn confirm(
     facts: &Facts,
     live: &Reading,
@@ -77,8 +83,8 @@ fn confirm(
     renamed: Vec<String>,
     target: &Reading,
 ) -> Result<Vec<Loss>, Stop> {
-    // A database without periodic saves may save only when it stops, so records that its files lack are
-    // no loss.
+    // A database without periodic saves may write its files only when it stops, so the suspects are no
+    // loss. Check only that the trial has seen the data at all.
     if !facts.layout.saves_regularly {
         refuse_blind_trial(facts, &suspects, target)?;
         return Ok(Vec::new());
@@ -91,8 +97,8 @@ fn confirm(
 
 /// Returns the suspect records that the files still lack after the database has saved again.
 ///
-/// Each `Question::AfterSave` waits for one save, adds a live count to `answers.after_save`, and
-/// repeats the trials on the new files.
+/// To wait for a save, this function asks `Question::AfterSave`. The host then waits, appends a new live
+/// count to `answers.after_save`, and runs the decision again with new trials.
 fn outlasting_saves(
     facts: &Facts,
     live: &Reading,
@@ -110,8 +116,9 @@ fn outlasting_saves(
     if suspects.models.is_empty() {
         return Ok(Vec::new());
     }
-    // Clients' activity can explain a suspect only while the node serves (in the rehearsal), and only
-    // if the files have the item. Otherwise one save settles the question.
+    // Wait for several saves if clients could have caused every suspect (see `SAVES_MAX`). They could only
+    // in the rehearsal, the check that runs while the node still serves, and only for an item that exists
+    // in the files. Otherwise one save is enough.
     let is_in_files =
         |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());
     let is_doubtful = facts.is_rehearsal() && suspects.losses(target).iter().all(is_in_files);
@@ -119,8 +126,8 @@ fn outlasting_saves(
     if facts.answers.after_save.len() < saves {
         return Err(Stop::Ask(Question::AfterSave));
     }
-    // In a trial of both binaries, the writer starts first and may drop records before the target sees
-    // them. The size of the loss therefore comes from a trial of the target alone.
+    // The counts in `target` may come from a trial in which the writer ran first on the same scratch copy,
+    // and dropped records. To measure the loss, use a trial in which only the target has run.
     let target_alone = facts.ask_what_target_reads(&facts.files())?;
     let mut losses = suspects.losses(target_alone.unwrap_or(target));
     for loss in &mut losses {
@@ -145,9 +152,9 @@ fn drop_explained_by_clients(suspects: &mut Reading, later: &Reading, target: &R
     });
 }
 
-/// Refuses the start if the target's trial found no record of a model, or none in one of its files,
-/// although a second count confirms that the live database has some. Such a trial has probably not seen
-/// the real data, so it proves nothing.
+/// Refuses the start if the target's trial seems not to have seen the real data, and so proves nothing.
+/// That is the case if the trial found a model empty or left one of the model's files unread, while a
+/// second count confirms that the running database has records of that model.
 fn refuse_blind_trial(facts: &Facts, suspects: &Reading, target: &Reading) -> Result<(), Stop> {
     for Loss { model, .. } in suspects.damaged_by(target) {
         if suspects.has_records(&model) && facts.ask_for_recount()?.has_records(&model) {

@@ -1,5 +1,5 @@
-//! Runs the decision whether a binary may start on a node's data, and gathers from the host each fact
-//! that the decision asks for.
+//! Runs the *decision*, which determines whether a binary may start on a node's data, and gathers from the
+//! host each fact that the decision asks for.
 //!
 //! The decision is a pure function. If it needs an expensive fact, it returns `Stop::Ask` with a
 //! `Question`. `answer` then gathers that fact, adds it to `Facts::answers`, and runs the decision again.
@@ -12,14 +12,15 @@ use aegis_updates_model::data::{
 use super::host::{DataHost, Sampling};
 use crate::data::evidence::{Answers, Facts, Question, Stop};
 
-/// The most attempts at a trial that keeps being inconclusive.
+/// How many times `run_trial` runs a trial at most.
 const TRIAL_ATTEMPTS: usize = 3;
 
 /// Answers the decision's questions until it allows or refuses the start. Also returns the facts
 /// with those answers.
 ///
-/// If a trial, a count or an export fails, the error is stored as the answer, because only the decision
-/// knows whether it prevents the start. A failure to list or compare files ends the decision.
+/// If a trial, a count or a conversion (see `convert`) fails, the error is stored as the answer, because
+/// only the decision knows whether it prevents the start. If listing or comparing files fails, this
+/// function returns the error, and the start is refused.
 pub(super) async fn answer(
     host: &mut impl DataHost,
     mut facts: Facts,
@@ -80,11 +81,12 @@ pub(super) async fn run_trial(
     host.trial(task, trial).await
 }
 
-/// Exports a model (a kind of data) in a form that every version of the database reads, so that an
-/// older binary can keep it. The export is saved as a new copy of the data.
+/// Converts a model (a kind of data) for an older binary that cannot read its current files. It exports the
+/// model in a form that every version of the database reads, and saves the export as a new copy under the
+/// first free number.
 ///
-/// The live database is exported if it could be counted. Otherwise the binary that wrote the files is
-/// started on a scratch copy of them.
+/// The export comes from the running database, if the host was able to count that database's records.
+/// Otherwise it comes from a trial of the binary that wrote the files (`facts.writer`).
 async fn convert(
     host: &mut impl DataHost,
     facts: &Facts,

@@ -1,6 +1,6 @@
-//! Restores data files before a binary starts, while the database is stopped. The data decision has
-//! already chosen the restores, and passes them in a `Start`. The methods here belong to `Step`, which
-//! gives access to the host's files (`host`) and to the stored state of the data checks (`records`).
+//! Restores data files before a binary starts, while the database is stopped. The data decision has already
+//! chosen the restores, and passes them in a `Start`. The methods here belong to `Step`: `self.host`
+//! accesses the files, and `self.records` is the stored state of the data checks.
 //!
 //! A *restore* replaces the files of some *models* (kinds of data), or all files, with those of a saved
 //! copy of the data directory. The order of the steps makes a crash of the daemon harmless:
@@ -28,7 +28,8 @@ use crate::data::decision::{RestoreChoice, choose_restore};
 use crate::data::records::{Pending, Restart, RestoresEnd};
 
 impl<H: DataHost> Step<'_, H> {
-    /// Runs all five steps for the restores in `pending`. The database must be stopped.
+    /// Runs all five steps for `pending`, the start that has been decided, with its restores. `purpose` is
+    /// why the binary is started, such as a rollback. The database must be stopped.
     pub(super) async fn save_and_restore(
         &mut self,
         task: &DataTask,
@@ -50,9 +51,11 @@ impl<H: DataHost> Step<'_, H> {
                 self.records.add_finding(finding);
             }
         }
-        // `replaced` holds the records that the operator has agreed to lose. Keep it, in case that
-        // consent was a mistake. If an earlier attempt at this restart has already replaced those
-        // records, they are in that attempt's copy, which the check after the start retains.
+        // The copy from step 2 (`replaced`) holds the data that the operator has agreed to lose. Protect it
+        // from early deletion, in case that consent was a mistake.
+        //
+        // If this is a retry, an earlier attempt may already have overwritten that data. It is then in the
+        // earlier attempt's copy, which the verification after the start protects.
         if let Some(copy) = replaced
             && self.may_discard_records(task, &start)
         {
@@ -63,9 +66,8 @@ impl<H: DataHost> Step<'_, H> {
         Ok(self.finish_restores().await?)
     }
 
-    /// Whether this start may discard records from the data files with the operator's consent. Consent
-    /// (`--accept-loss`) for a model that exists only in memory does not count, because no copy holds
-    /// such a model.
+    /// Whether this start may discard stored data with the operator's consent. Consent (`--accept-loss`)
+    /// for a model that exists only in memory does not count, because no copy holds such a model.
     fn may_discard_records(&self, task: &DataTask, start: &Start) -> bool {
         let in_memory = self.host.layout().in_memory;
         let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
@@ -98,9 +100,9 @@ impl<H: DataHost> Step<'_, H> {
         }))
     }
 
-    /// Runs the restores that were recorded and have not completed (steps 4 and 5). A restore is
-    /// skipped if the database is already running, or if the host forbids that restore. On success, no
-    /// recorded restore blocks a start any more.
+    /// Runs the restores that were recorded and have not completed (steps 4 and 5), and stores the result.
+    /// It skips a restore if the database is already running, or if the host forbids that restore. Either
+    /// way, the restore is no longer pending afterwards.
     pub(super) async fn finish_restores(&mut self) -> Result<(), DataError> {
         let is_due = |it: &&Restart| !it.is_restored() || it.restores_backup();
         let Some(restart) = self.records.restart().filter(is_due) else {
@@ -117,10 +119,10 @@ impl<H: DataHost> Step<'_, H> {
                 self.replace_files(restore).await?;
                 continue;
             }
-            // The host forbids this restore, because the database has its own replication log. With
-            // older files, it would lack entries that it has acknowledged. Cancel the restore, and undo
-            // any part that has already run. The binary then starts on the unrestored files, and only
-            // the checks after the start, if any, protect the data.
+            // The host forbids every restore for a database that has its own replication log, such as etcd.
+            // With older files, that database would lack log entries that it has acknowledged. Cancel the
+            // restore, and undo any part that has already run. The binary then starts on the files from
+            // before the restore.
             cancelled.push(&restore.copy);
             if let Some(undo) = undo_of(restore, &self.host.copies().await?) {
                 self.replace_files(&undo).await?;
@@ -156,8 +158,8 @@ impl<H: DataHost> Step<'_, H> {
         if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
             return Ok(());
         }
-        // The message offers `delete-copy`, which the host refuses for a copy that a restart still
-        // uses. Release the copy, so that the command works.
+        // The message below suggests `delete-copy`, but the host does not delete a copy that a restart
+        // uses. Remove the copy from this restart's list, so that the command works.
         self.records.release_copy(&copy)?;
         Err(Objection::Failed(DataError::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
@@ -177,8 +179,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns the restore that undoes a forbidden `restore`, which may have partly run before it became
-/// forbidden.
+/// Returns the restore that undoes a forbidden `restore`. An earlier daemon process may have allowed that
+/// restore and run a part of it.
 ///
 /// Before the restore of a `--back-up-data` copy `X`, step 2 saves the live files as `replaced-X`.
 /// Restoring `replaced-X` gives the database its whole replication log back. If there is no such copy,

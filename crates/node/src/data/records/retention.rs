@@ -2,11 +2,11 @@
 //! The host makes a copy before it starts a binary, so that a rollback can restore the files.
 //! `procedure::copies` deletes copies by these rules:
 //!
-//! | Class | Copies | Stay |
-//! |---|---|---|
-//! | Held | One with lost records, or the `--back-up-data` copy that a rollback would restore | Without a limit |
-//! | Protected | One from before the latest update or a crash, or that a restore used or made | Until they expire |
-//! | Spare | Any other | Until they expire, a newer one replaces them, or the disk runs low |
+//! - A *held* copy never expires. It preserves data that the database lost without the operator's consent,
+//!   or it is the `--back-up-data` copy that a rollback would restore.
+//! - A *protected* copy stays until it expires. It was made before the latest update or before a crash of
+//!   the database, or a restore has used or made it.
+//! - A *spare* copy may be deleted early, if a newer one replaces it or the disk runs low.
 //!
 //! A copy expires at an *age* of seven days. It begins to age when its plan has ended, and the daemon
 //! adds up the time while it runs. No date is compared, so a clock that jumps deletes nothing.
@@ -46,24 +46,24 @@ impl Records {
         self.restart()?.attempts().saved.first()
     }
 
-    /// Whether these records have numbered any copy. If not, any copy on disk predates them, and they
-    /// know nothing about its contents.
+    /// Whether this `Records` has numbered any copy. If not, every copy on disk is older than it, and has
+    /// unknown contents.
     pub const fn has_made_copies(&self) -> bool {
         self.last_copy > 0
     }
 
-    /// Whether the copy never expires, and also stays when the node leaves its cluster.
+    /// Whether the copy is held. A held copy also stays when the node leaves its cluster.
     pub fn is_held(&self, copy: &CopyInfo) -> bool {
-        // A `--back-up-data` copy has no age for as long as a rollback could restore it.
-        // `record_rollback_target` gives it one when that ends.
+        // While a rollback could restore a `--back-up-data` copy, that copy has no entry in `copy_ages_ms`.
+        // `record_rollback_target` adds the entry once no rollback can.
         let is_rollback_target =
             copy.kind == CopyKind::WholeDirectory && !self.copy_ages_ms.contains_key(&copy.id);
         is_rollback_target || self.retained.get(&copy.id) == Some(&None) || self.is_unknown(copy)
     }
 
-    /// Whether the copy has a higher number than these records have assigned. It then predates a
-    /// reset of the records, such as `node leave`, and may hold lost data that they know nothing
-    /// about.
+    /// Whether the copy's number is higher than any that this `Records` has assigned. The copy was then
+    /// made before `Records` was reset, for example by `node leave`. It may preserve data that the database
+    /// has lost, and the reset has erased any note of that.
     fn is_unknown(&self, copy: &CopyInfo) -> bool {
         copy.id.number() > Some(self.last_copy)
     }
@@ -79,11 +79,13 @@ impl Records {
     pub(crate) fn is_spare(&self, copy: &CopyInfo) -> bool {
         let is_expendable = match copy.kind {
             CopyKind::Converted => true,
-            // An unnumbered `Replaced` copy comes from the restore of a `--back-up-data` copy, and may be
-            // the only place that has the writes which that restore discarded.
+            // The restore of a `--back-up-data` copy discards all later writes, and saves the overwritten
+            // files as a `Replaced` copy without a number. That copy is not spare, because it may be the
+            // only place that has those writes.
             CopyKind::Replaced => copy.id.number().is_some(),
-            // `update_copy` names the copy from before the latest update. If none is recorded, a copy of
-            // any binary but the current one (`writer`) could be that copy, so it stays.
+            // The copy from before the latest update must stay. If `update_copy` names it, `is_protected`
+            // keeps it below. Otherwise it could be any copy of a binary other than the current one
+            // (`writer`), so none of those is spare.
             CopyKind::BeforeUpdate | CopyKind::WholeDirectory => {
                 self.update_copy.is_some() || copy.binary == self.writer
             }
@@ -93,8 +95,8 @@ impl Records {
         let serves_rollback = copy.kind != CopyKind::Converted
             && copy.kind != CopyKind::Replaced
             && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
-        // After an update, the host watches the new process for a crash until the plan ends. A crash
-        // would need the copy that this watch names.
+        // After an update, the host watches the new process until the plan ends. If that process crashes
+        // and loses data, the copy that the watch names may be needed to recover the data.
         let watch = self.crash_watch().filter(|it| !it.has_plan_ended());
         let is_watched = watch.and_then(CrashWatch::copy) == Some(&copy.id);
         let is_in_use = serves_rollback || is_watched || self.needs(&copy.id);
@@ -137,8 +139,9 @@ impl Records {
         }
     }
 
-    /// Protects a copy that was made before a crash, and resets its age, so that it stays for another
-    /// seven days.
+    /// Protects `copy` after the database has exited without saving, because the copy may be needed to
+    /// recover data. Resets its age, so that it stays for another seven days. `unix_ms` is the current
+    /// time.
     pub(crate) fn keep_for_crash(&mut self, copy: &CopyId, unix_ms: u64) {
         self.crash_times.insert(copy.clone(), unix_ms);
         self.copy_ages_ms.remove(copy);
@@ -148,8 +151,8 @@ impl Records {
     /// exceeds all that are recorded or on disk.
     pub(crate) fn allocate_number(&mut self, copies: &[CopyInfo]) -> CopyId {
         for copy in copies {
-            // `is_unknown` stops holding this copy once `last_copy` is raised below, so hold it
-            // explicitly.
+            // An unknown copy is held only because its number exceeds `last_copy`, which is raised below.
+            // `retain_lost` keeps it held after that.
             if self.is_unknown(copy) {
                 self.retain_lost(&copy.id);
             }
@@ -165,7 +168,8 @@ impl Records {
         self.copy_ages_ms.remove(copy);
     }
 
-    /// Keeps a copy until an operator deletes it, because it holds records that were lost without consent.
+    /// Holds a copy until an operator deletes it, because it preserves data that the database lost without
+    /// the operator's consent.
     pub(crate) fn retain_lost(&mut self, copy: &CopyId) {
         self.retained.insert(copy.clone(), None);
     }
