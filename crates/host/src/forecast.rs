@@ -26,8 +26,9 @@ use crate::protection::preview::DataPreview;
 use crate::protection::secrets::volatile;
 use crate::protection::settings::NextStart;
 
-/// The time limit for `forgotten`. It is short, because a slow database must not delay the rest of the
-/// forecast. After a timeout, the operator still gets the same list from the rehearsal.
+/// The time limit for `forgotten`, which asks the database for the kinds of data that every restart loses.
+/// It is short, because a slow database must not delay the rest of the forecast. After a timeout, the
+/// operator still gets that list from the rehearsal.
 const FORGETS_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The parts of the host's configuration that a forecast reads.
@@ -56,7 +57,8 @@ impl Forecaster<'_> {
     pub async fn forecast(&self) -> Forecast {
         let adapter = &self.catalog.adapter;
         let mut forecast = Forecast::default();
-        // Delegation hands the clients' work in progress to the database's next process.
+        // A plan with `--in-flight delegate` has the database hand its clients' sessions to its next
+        // process. Not every database supports that.
         forecast.cannot_delegate = adapter.can_delegate().is_err();
         let Some(launch) = self.launch().await else {
             return forecast;
@@ -69,9 +71,10 @@ impl Forecaster<'_> {
             forecast.erases.insert(POINTS_MODEL.to_owned());
         }
 
-        // Test whether the host's own firewall would lock the daemon out of the database while the
-        // listener shuts clients out. The result is never cached, so that a plan is accepted as soon as
-        // the operator has corrected the firewall.
+        // While the listener shuts clients out, the daemon reaches the database from a special source
+        // address. Test whether the operator's firewall blocks that address, which would lock the daemon
+        // out. The result is never cached, so that a plan is accepted as soon as the operator has corrected
+        // the firewall.
         let firewall = async {
             match adapter.can_refuse_clients() {
                 true => find_obstacle(self.address).await,
@@ -100,12 +103,14 @@ impl Forecaster<'_> {
         forecast.forgets = forgets.unwrap_or_default();
         forecast.cannot_rehearse =
             has_trouble && !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
+        // The rest of the forecast concerns the listener, which works only with Aegis.
         if !adapter.can_refuse_clients() {
             return forecast;
         }
 
         let cannot_listen = has_trouble && self.is_unavailable(Job::ProbeListener).await;
-        // Without a listener, the daemon is never locked out, so the firewall problem is irrelevant.
+        // If the listener cannot run, the daemon needs no special source address, so a firewall that blocks
+        // that address is no problem.
         forecast.firewall = firewall.filter(|_| !cannot_listen).map(|it| it.to_string());
         forecast.misses_writes = cannot_listen
             && !CommandLine::of(&launch).peers.is_empty()
@@ -118,6 +123,8 @@ impl Forecaster<'_> {
                 (true, true) => ClientImpact::Wait,
             });
         }
+        // A plan normally waits for load balancers to notice a drain. That is needless if there is no
+        // balancer, and clients wait through the restart.
         forecast.skips_balancer_waits =
             self.has_no_balancer && forecast.clients == Some(ClientImpact::Wait);
         forecast
@@ -132,6 +139,7 @@ impl Forecaster<'_> {
         let running = self.launch().await?;
         let helper = &self.catalog.helper;
         let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
+        // `next` holds the settings of the next start, and has a description if they include an edit.
         let has_edit = next.description.is_some();
         let mut forecast = SettingsForecast::default();
         forecast.edit = has_edit.then(|| next.to_string());
@@ -143,13 +151,15 @@ impl Forecaster<'_> {
             .drift
             .filter(|it| status.problem.as_ref() != Some(it));
         forecast.is_drift = drift.is_some() || (has_edit && next.is_drift());
+        // The preview describes either the edit or the drift, and prefers the edit.
         forecast.drift = drift.filter(|_| !has_edit);
 
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));
-        // A note that `is_hidden` says that the next settings cannot be determined or rehearsed. That
-        // matters only if there is an edit. `restart_warnings` are shown only for a restart plan.
+        // `notes` are warnings for the operator. A note that `is_hidden` warns that the next settings
+        // cannot be determined or rehearsed, which matters only if there is an edit. `restart_warnings` are
+        // shown only for a plan that restarts the database without changing its binary.
         for note in notes.iter().filter(|it| has_edit || !it.is_hidden()) {
             match note.concerns_only_restarts() {
                 true => forecast.restart_warnings.push(note.for_preview()),
@@ -187,7 +197,8 @@ impl Forecaster<'_> {
         run_blocking(move || Launch::from_pid(proc::find_database(&install, port)?)).await
     }
 
-    /// Whether the root helper fails this probe for a reason that a retry would not change.
+    /// Has the root helper run `probe`, a test of the sandbox or the listener. Returns whether the test
+    /// fails for a reason that a retry would not change.
     async fn is_unavailable(&self, probe: Job) -> bool {
         let result = self.catalog.helper.run::<()>(probe).await;
         result.is_err_and(|why| !why.may_pass())
@@ -206,9 +217,9 @@ impl Forecaster<'_> {
         };
         let mut kinds = aegis.forgotten(self.carries_secrets).await;
         let location = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory);
-        // A restart loses the old versions of the vault's secrets unless the vault has a key file. The
-        // key counts as missing only if the data directory is visible, because the daemon's sandbox can
-        // hide that directory.
+        // `OLD_SECRETS` stands for the earlier versions of the secrets. A restart loses them unless the
+        // vault has a key file. The daemon's systemd sandbox can hide the data directory, so the key counts
+        // as missing only if that directory is visible.
         let has_no_key = |it: Location| {
             it.path.is_dir() && matches!(it.path.join("vault/vault.key").try_exists(), Ok(false))
         };
@@ -221,9 +232,9 @@ impl Forecaster<'_> {
 
     /// Returns the models whose records a database without a data directory would lose.
     ///
-    /// The `models_in_memory`, such as the secrets, are left out, because a plan exports them and
-    /// imports them again. They stay in the result if the daemon cannot log in, because it then cannot
-    /// export them.
+    /// The result omits the models that are only ever kept in memory, such as the secrets, because a plan
+    /// exports them and imports them again. If the daemon cannot log in to the database, it cannot export
+    /// those models, so the result includes them.
     async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
         let adapter = &self.catalog.adapter;
         let models = volatile::models(adapter, launch).await.unwrap_or_default();

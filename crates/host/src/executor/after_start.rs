@@ -5,8 +5,9 @@
 //! remembers the last process and its result, so several callers can ask for the hook without
 //! running it twice.
 //!
-//! During a restart, firewall rules shut clients out (the *fence*), and they may block the hook too. The
-//! executor then runs the hook in the background, and later calls `finish_after_start` for the result.
+//! During a restart, firewall rules keep clients from the database, and may block the hook too. While those
+//! rules are in place, the executor runs the hook in the background, and collects the result later with
+//! `finish_after_start`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,8 @@ pub(super) struct AfterStart {
 }
 
 impl HookRunner {
-    /// Runs the hook for a process that has just started, unless it has succeeded for that process.
+    /// Runs the hook for a process that has just started, and retries it for up to `time_limit`. Does
+    /// nothing if the hook has already succeeded for that process.
     pub(super) async fn on_started(
         &self,
         process: ProcessIdentity,
@@ -38,8 +40,9 @@ impl HookRunner {
         self.run_after_start(process, time_limit, true).await
     }
 
-    /// Waits for a run of the hook that is in progress in the background. If that run fails, the fence
-    /// may have been the cause, so the hook gets one more attempt.
+    /// Waits for the hook that is running in the background, and returns its result. If that hook has
+    /// failed, the firewall rules may have been the cause, so it gets one more attempt. If the hook has not
+    /// run for `process` at all, this behaves like `on_started`.
     pub(super) async fn finish_after_start(
         &self,
         process: ProcessIdentity,
@@ -75,8 +78,8 @@ impl HookRunner {
         }
         let retries = always_retries || *last != unfinished;
         *last = unfinished;
-        // Stop waiting for the hook once the process has exited. After a crash of a new release, this
-        // call would otherwise keep the lock, and delay the hook for the process that the rollback
+        // Stop waiting for the hook once the process has exited. Otherwise, if a new release crashed, this
+        // call would keep `last_started` locked, and delay the hook for the process that the rollback
         // starts.
         let exited = async {
             sleep(RETRY_INTERVAL).await;
@@ -93,8 +96,8 @@ impl HookRunner {
     }
 
     /// Runs the hook's command. If `retries` is set, a failed command is run again, because the database
-    /// may not have opened its port yet. An exit of the database is no error here: verification reports
-    /// it.
+    /// may not have opened its port yet. If the database exits, this returns `Ok`, because the verification
+    /// that follows the start reports the exit.
     async fn run_hook_command(
         &self,
         process: ProcessIdentity,

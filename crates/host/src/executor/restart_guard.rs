@@ -1,9 +1,10 @@
-//! Keeps the daemon from starting a database that crashed as the leader of its replication group.
+//! Keeps the daemon from starting a database that crashed while it was the leader (primary) of the
+//! database's own replication. This is unrelated to the daemons' Raft leader.
 //!
-//! If the database has no elections, a crashed leader would lead again with whatever it last saved, and
-//! its followers would replace their newer data with that state. The *restart guard* (`LeaderGuard`)
-//! blocks such a start until an operator decides. The built-in supervisor applies the guard itself. This
-//! file applies it to the starts that the daemon requests from an external process manager.
+//! If the database has no elections, a crashed leader would lead again with whatever it last saved, and its
+//! followers would replace their newer data with that state. The *restart guard* (`LeaderGuard`) blocks
+//! such a start until an operator decides. The built-in supervisor applies the guard itself. This file
+//! applies it to the starts that the daemon requests from an external process manager.
 
 use aegis_updates_host_database::Adapter;
 
@@ -25,7 +26,7 @@ impl Executor {
         matches!(self.process.find_process().await, Ok(Some(process)) if process.is_running())
     }
 
-    /// If the guard blocks the start, returns the reason and what the operator can do.
+    /// If the guard blocks a start of the database, returns the reason and what the operator can do.
     pub(super) async fn crashed_leader_hold(&self) -> Option<String> {
         if !self.guards_starts() || self.is_known_to_run().await {
             return None;

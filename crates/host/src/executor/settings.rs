@@ -1,10 +1,12 @@
 //! Lets a restart apply an operator's edit of the database's settings (its arguments and
 //! environment), and lets a rollback undo it.
 //!
-//! The module `protection::settings` detects the edit, and tracks whether it has been applied. The
-//! methods here call that module at each stop, start and health probe. They pass it the `Work`, which
-//! is the host's current update or rollback. They do nothing if the data checks are disabled, in which
-//! case `protector` is `None`.
+//! The module `protection::settings` detects the edit, and tracks whether it has been applied. The methods
+//! here call that module at each stop, start and health probe. They do nothing if the data checks are
+//! disabled, in which case `protector` is `None`.
+//!
+//! `Work` is the host's current update or rollback. It passes its *commit point* just before the host swaps
+//! the binary or stops the database.
 
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::progress::Step;
@@ -15,8 +17,8 @@ use super::Executor;
 use super::failures::process_failure;
 
 impl Executor {
-    /// Chooses whether the installed binary's next start gets the edited settings or the previous
-    /// ones. Runs before each stop and each start.
+    /// Chooses whether the installed binary's next start gets the edited settings or the previous ones.
+    /// Runs before each stop and each start, and `moment` says which of the two is next.
     pub(super) async fn select_settings(&self, moment: Moment) -> Result<(), Failure> {
         let Some(protector) = &self.protector else {
             return Ok(());
@@ -28,11 +30,12 @@ impl Executor {
         Box::pin(protector.settings.select(work.as_ref(), installed, moment)).await
     }
 
-    /// Records that the restarted database is healthy, which confirms the settings that it was started
-    /// with. Called every second.
+    /// Tells `protection::settings` that the restarted database is healthy. If clients can reach the
+    /// database by then, an applied edit becomes permanent, and a rollback no longer undoes it. Called
+    /// every second.
     ///
-    /// A probe counts only if it was taken in the work's current phase, and that phase is not
-    /// `Restarting`. An earlier probe could describe the old process.
+    /// The probe must describe the new process, and not the old one. A probe is therefore ignored during
+    /// the `Restarting` step, or if it was taken before the work's current phase began.
     pub(super) async fn settle_settings(&self) {
         let is_serving = {
             let latest = self.latest.borrow();
@@ -51,12 +54,12 @@ impl Executor {
         }
     }
 
-    /// Adds a description of the edit to a probe's `status`. If the update then fails, the edit is
-    /// named as a possible cause, and the release is not quarantined (blocked from further plans).
+    /// Adds a description of the edit to a probe's `status`, while the edit may explain a failure. If the
+    /// update fails, the cluster then names the edit as a possible cause, and does not quarantine the
+    /// release (block it from further plans).
     ///
-    /// The description is present while the work is in progress. After the work has ended, the
-    /// description remains only if the work failed after the binary was swapped, and only until the
-    /// node is back in rotation.
+    /// The description is added while the work is in progress. If the work fails after its commit point,
+    /// the description is also added until the node is back in rotation.
     pub(super) fn with_settings(&self, status: ManagerStatus) -> ManagerStatus {
         let latest = self.latest.borrow();
         let is_out = latest.ledger.as_ref().is_some_and(|it| !it.rotation.ready);

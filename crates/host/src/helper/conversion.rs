@@ -6,9 +6,9 @@
 //! `CopyStore`, beside the copies of the data directory. The rollback then restores the export in place
 //! of the model's directory.
 //!
-//! The export is first written to the *scratch* directory, the store's temporary space. `run` performs
-//! a whole conversion from the live database. A trial, which runs a binary on a copy of the data,
-//! performs one by calling `export` and then `keep`.
+//! The export is first written to the *scratch* directory, the store's temporary space. `run` performs a
+//! whole conversion from the live database. The module for trials instead converts from a database that
+//! runs on a copy of the data, and calls `export` and `keep` itself.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -35,8 +35,8 @@ pub(crate) async fn run(
 ) -> Result<Reading, DataError> {
     let data = location.open()?;
     let store = location.store(&data)?;
-    // Check that the disk has room for the export. The returned lock must be held until the scratch
-    // directory is removed.
+    // Check that the disk has room for the export. The returned lock makes other nodes on this disk wait if
+    // they need the same space, so it must be held until the scratch directory is removed.
     let _room = reserve_scratch(&data, &store, false, &is_wanted)?;
     let convert = async {
         let scratch = store.empty_scratch()?;
@@ -74,8 +74,9 @@ pub(crate) async fn export(
         created.map_err(DataError::from)
     };
     let reading = adapter.as_aegis()?.export_documents(create).await?;
-    // The model's directory may also hold files that belong to no collection of the database. A restore
-    // replaces the whole directory and would lose them, so they are added to the export unchanged.
+    // The model's directory may hold files that the database does not list as a collection, for example
+    // because it could not read them. A restore of the export would delete those files, so they are added
+    // to the export unchanged.
     let entries = data.list(model)?;
     let collections = adapter.as_aegis()?.count_documents().await?;
     for entry in entries {
@@ -93,9 +94,10 @@ pub(crate) async fn export(
     Ok(reading)
 }
 
-/// Saves the export in the store, and then checks that the disk still has room for the rollback. The
-/// rollback needs space for one copy of the current data, and for the restored export. The export
-/// counts separately, because plain JSON is larger than the compressed files that it replaces.
+/// Moves the export from the scratch directory into the store, and then checks that the disk still has room
+/// for the rollback. The rollback first saves a copy of the current data, and then restores the export. The
+/// export's size is added separately, because plain JSON is larger than the compressed files that it
+/// replaces.
 pub(crate) fn keep(
     conversion: &Conversion,
     data: &DataDir,

@@ -20,10 +20,11 @@ use tokio::time::Instant;
 
 /// How much is written to measure the disk's speed.
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
-/// A sample of secret writes ends once it has taken this long and has `IMPORT_SAMPLE_MIN` writes.
+/// `time_writes` stops writing secrets once this time has passed and it has made `IMPORT_SAMPLE_MIN`
+/// writes.
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
-/// `extrapolate_writes` uses the median time of each half of the sample. With fewer writes than this, a
-/// brief stall of the host could decide a median.
+/// The minimum number of timed writes. `extrapolate_writes` uses the median time of each half of the
+/// writes. With fewer writes than this, a brief stall of the host could distort a median.
 const IMPORT_SAMPLE_MIN: usize = 16;
 /// The largest dummy secret that a sample writes. Aegis refuses a request of over 10 MB.
 const PLACEHOLDER_BYTES_MAX: usize = 9_000_000;
@@ -37,9 +38,12 @@ pub struct Timing {
     pub vault: Option<VaultSize>,
 }
 
-/// Estimates how long a restart takes to copy `bytes` into `directory`. The trial's own copy took
-/// `paced`, which is only an upper limit, because it was throttled to spare the live database.
+/// Estimates how long a restart takes to copy `bytes` into `directory`, by timing a test write there.
 /// Blocking.
+///
+/// `paced` is how long the trial's own copy took. It is only an upper limit, because that copy was
+/// throttled to spare the live database. It is returned as it is if the data is smaller than the test
+/// write, or if that write fails.
 pub(super) fn time_copy(directory: &Path, bytes: u64, paced: Duration) -> Duration {
     if bytes < COPY_SAMPLE_BYTES {
         return paced;
@@ -55,7 +59,7 @@ fn time_write(directory: &Path) -> io::Result<Duration> {
     // The file has no name, so a killed trial leaves nothing behind.
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR)?);
-    // A file system could compress a repeated byte to nothing.
+    // Write random bytes, because a file system could compress a repeated byte to nothing.
     let mut chunk = vec![0; 1 << 20];
     aws_lc_rs::rand::fill(&mut chunk).map_err(io::Error::other)?;
     let mut writer = ThrottledWriter::with_pacing(&file, false);
@@ -67,11 +71,14 @@ fn time_write(directory: &Path) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Estimates the time to export and import a vault of this size. It writes placeholder secrets, so
-/// `aegis` must be a trial's process whose records have already been counted.
+/// Estimates the time to export and import a vault of this size.
+///
+/// This writes placeholder secrets to `aegis`, which must therefore be a trial's process, and never the
+/// live database. The trial must have counted its records already, or it would count the placeholders too.
 pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
     let mut import = Duration::ZERO;
-    // A binary that has kept the secrets needs no import.
+    // If the trial's process already has secrets, this binary reads them from the data files, and a real
+    // restart needs no import.
     if aegis.has_secrets().await != Ok(true) {
         // Small and large values are sampled separately, because their times differ widely.
         for (group, sizes) in vault.import_groups().iter().enumerate() {
@@ -91,9 +98,9 @@ pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
 /// Estimates the time to write secrets of these `sizes`. It writes placeholders for the first few, and
 /// extrapolates. `group` keeps the placeholders' names unique.
 ///
-/// A write that times out stays in the sample, with the time that it took. A write that the binary
-/// refuses ends the sample without an error, because this function only measures. The real restart
-/// detects a binary that refuses the import.
+/// A write that times out counts with the time that it took. If the database rejects a write, the estimate
+/// uses only the earlier writes. That is no error here, because this function only measures time: the real
+/// restart detects a database that rejects the import.
 async fn time_writes(aegis: &Aegis, group: usize, sizes: &[u64]) -> Duration {
     let endpoint = aegis.batch_endpoint();
     let mut writes = Vec::new();

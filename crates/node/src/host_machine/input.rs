@@ -1,8 +1,11 @@
 //! Inputs to `advance`, the state machine that decides what a database host does next: replicated
 //! state, health probes, results of *effects* (operations on the host, such as a stop), and time.
 //!
-//! The driver, the daemon's loop around `advance`, may repeat an input that describes a state at
-//! any time. `EffectDone`, the rejections, `Repaired`, `DataLost` and `CrashChecked` are one-time events.
+//! The *driver* is the daemon's loop around `advance`, and the *executor* runs the effects. The driver may
+//! repeat an input that describes a state at any time. It sends these events only once: `EffectDone`,
+//! `PermitRefused`, `ReportRefused`, `Repaired`, `DataLost` and `CrashChecked`.
+//!
+//! Times in fields such as `at_ms` are milliseconds since the host booted (the *boot-time clock*).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,17 +29,17 @@ use super::data_checks::DataOutcome;
 /// An event or a state that the driver passes to `advance`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The daemon has started and holds the executor's lock, so no older effect is still running.
-    /// An effect that the ledger shows as in flight may be complete, partial or not started. This
-    /// is always the first input.
+    /// The daemon has started. It holds the lock that only one executor can hold, so no effect of a
+    /// previous daemon is still running. An effect that the ledger shows as in flight may be complete,
+    /// partial or not started. This is always the first input.
     Restarted,
     /// Time has passed. Sent several times a second.
     Tick,
     /// The node's replicated state. Sent on every change, and periodically.
     AppliedState(AppliedState),
     HealthProbe(HealthProbe),
-    /// The result of an `Action::Run`. Sent exactly once per effect, except for effects that a
-    /// previous daemon started.
+    /// The result of an effect that `advance` requested with `Action::Run`. Sent exactly once per effect,
+    /// but never for an effect that a previous daemon started.
     EffectDone(EffectDone),
     /// The permit was rejected, or the leader was unreachable. A granted permit appears in
     /// `AppliedState` instead.
@@ -44,7 +47,8 @@ pub enum Input {
         permit: Permit,
         reason: String,
     },
-    /// The cluster rejected this report. Accepted and undelivered reports produce no such input.
+    /// The cluster rejected the host's report with this sequence number. Accepted and undelivered reports
+    /// produce no such input.
     ReportRefused {
         sequence: u64,
     },
@@ -56,17 +60,18 @@ pub enum Input {
     DataLost(LostData),
     /// The database has crashed, and the data checks have compared its records with those from before.
     CrashChecked(DataOutcome),
-    /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
-    /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once
-    /// per tick.
+    /// When this host last had evidence that the cluster has a quorum: a committed log entry, or a
+    /// heartbeat from the current leader. Defaults to the daemon's start time. Sent about once per tick.
     Contact {
         at_ms: u64,
     },
-    /// The readiness that every load balancer has received, or `None` if some balancer's view is unknown.
-    /// Sent about once per tick during an update.
+    /// Load balancers poll the daemon for whether the node is ready for clients. This is the value that all
+    /// of them have received, or `None` if that is unknown for some balancer. Sent about once per tick
+    /// during an update.
     Balancers(Option<Acknowledgement>),
-    /// Which of the waits for load balancers the host may skip. They serve no purpose if it has no
-    /// balancer, and its firewall makes clients wait during the restart. Sent with `Balancers`.
+    /// An update normally waits for load balancers to react to a drain and to the node's return. These are
+    /// the waits that the host may skip, because its firewall makes clients wait during the restart. Sent
+    /// about once per tick during an update.
     SkippedWaits(BTreeSet<BalancerWait>),
     /// How many SQL statements the database has run and failed, or why those counters could not be read.
     /// The request began at `at_ms`.
@@ -93,8 +98,8 @@ pub struct AppliedState {
     /// Whether the intent's plan is active.
     #[serde(rename = "live")]
     pub is_plan_active: bool,
-    /// The intent's plan cannot be rolled back. Staging needs this field, because its intent does not say
-    /// so.
+    /// The intent's plan cannot be rolled back. The host needs this fact while it stages a release,
+    /// and an intent to stage does not include the fact.
     #[serde(default)]
     pub is_plan_irreversible: bool,
     /// Accepted permits for work whose result has not been reported yet.
@@ -120,11 +125,11 @@ pub struct AppliedState {
     pub others_unverified: bool,
     /// An operator has drained this node for a limited time, and that time has elapsed.
     pub drain_over: bool,
-    /// Whether the other nodes are unhealthy too, which suggests that a failure is not this node's own.
-    /// Set only while this node is being restarted.
+    /// Whether most of the other nodes are unhealthy too, which suggests that a failure has a cause outside
+    /// this node. It is computed only once this node's restart has begun, and is `Local` otherwise.
     #[serde(default)]
     pub spread: Spread,
-    /// For how long the plan watches the rate at which clients' statements fail.
+    /// For how long after its update this host must monitor the rate at which clients' SQL statements fail.
     #[serde(default)]
     pub statements: Watch,
 }
@@ -134,18 +139,18 @@ pub struct AppliedState {
 pub struct HealthProbe {
     /// When the probe started, on the boot-time clock.
     pub at_ms: u64,
-    /// How long the probe queried the process manager before it asked the database. This time does not
-    /// count toward the probe's age. It is zero if the process may have changed before the database
-    /// responded.
+    /// How long the probe spent querying the process manager before it sent its request to the database.
+    /// `advance` ignores a probe that is too old, and does not count this time toward the probe's age. The
+    /// field is zero if the process may have changed meanwhile, so that the time does count.
     #[serde(default)]
     pub inspected_ms: u64,
     /// How long the probe waited for the database's response, up to its timeout.
     #[serde(default)]
     pub waited_ms: u64,
     pub database: Database,
-    /// The database reports itself healthy, whether or not its process was found. The node's readiness
-    /// follows this field. It is also true if `is_access_refused` is, so that the daemon's own login
-    /// problem does not take a serving node out of rotation.
+    /// The database reports itself healthy, whether or not its process was found. The readiness that load
+    /// balancers poll depends on this field. The field is also true if `is_access_refused` is true, so that
+    /// the daemon's own login problem does not take a serving node out of rotation.
     #[serde(default)]
     #[serde(rename = "answers")]
     pub reports_healthy: bool,
@@ -165,10 +170,12 @@ pub struct HealthProbe {
     pub process: Option<Process>,
     /// A human-readable reason why the database is unhealthy.
     pub detail: Option<String>,
-    /// The database can serve clients before its peers have seen it rejoin.
+    /// This kind of database can serve clients after a restart without waiting for its peers to see it
+    /// again.
     #[serde(default)]
     pub serves_alone: bool,
-    /// `None` if the database adapter has no replication probes.
+    /// The state of the database's own replication, or `None` if the host cannot query that for this kind
+    /// of database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
     #[serde(default)]
@@ -184,17 +191,17 @@ pub struct ManagerStatus {
     /// An operator stopped the database through the manager, so the agent must not start it.
     #[serde(rename = "is_held")]
     pub stopped_by_operator: bool,
-    /// The manager shows that a stop was actually requested. `stopped_by_operator` alone does not prove
-    /// that: under some restart settings, it is also set after the database has exited cleanly on its
-    /// own.
+    /// The manager shows that someone requested a stop. This is stricter than `stopped_by_operator`, which
+    /// is an inference: under some restart settings, that field is also set if the database has exited
+    /// cleanly on its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stop_requested: bool,
     /// The manager is known to have started the process on request or at boot, and not after a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub started_on_request: bool,
-    /// No process runs, and the host has removed the binary's execute permission so that the manager
-    /// cannot start it yet. Only the executor reads this field, to word its advice, so it is not
-    /// serialized.
+    /// No process runs, and the host has removed the binary's execute permission so that the manager cannot
+    /// start it yet. The field is not serialized, because only the executor reads it, to explain to an
+    /// operator why the database is down.
     #[serde(skip)]
     pub is_start_locked: bool,
     /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
@@ -211,7 +218,7 @@ pub struct ManagerStatus {
     /// Configuration changes that take effect at the next planned start.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
-    /// The systemd unit, if it has changed on disk since systemd loaded it.
+    /// The name of the systemd unit, if its file has changed since systemd loaded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit_to_reload: Option<String>,
     /// Describes the changed settings with which the current update starts the database. They may be the
@@ -262,9 +269,9 @@ pub enum EffectOutput {
         process: Process,
         digest: Digest,
     },
-    /// `Effect::AskPeers`: maps every other healthy database to the time at which it last saw this node,
-    /// on that peer's clock, or to `None` if it does not list this node. Empty if no peer is healthy or
-    /// the adapter has no peers to query.
+    /// `Effect::AskPeers`: maps every other healthy database to the time at which it last saw this node, on
+    /// that peer's clock, or to `None` if that peer does not list this node. Empty if no peer is healthy,
+    /// or if this kind of database has no peers to query.
     Peers(BTreeMap<String, Option<u64>>),
     /// `Effect::Data`: the result of a data check.
     Data(DataOutcome),
@@ -275,8 +282,8 @@ pub enum EffectOutput {
 pub struct Failure {
     pub kind: FailureKind,
     pub detail: String,
-    /// The fault is the host's own, and says nothing about the release: the daemon, its helper, the
-    /// process manager or the old process failed.
+    /// The failure is not the new release's fault: the daemon, its root helper, the process manager or the
+    /// old database process failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_own: bool,
     /// The host declined to proceed: the data checks need an operator's consent, or the database could
@@ -287,7 +294,7 @@ pub struct Failure {
     /// process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_with_process: bool,
-    /// The options with which the data checks would proceed.
+    /// If the data checks refused, the command-line options with which an operator can make them proceed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub required_options: Option<Box<NodeFinding>>,
 }

@@ -2,8 +2,8 @@
 //! steps.
 //!
 //! The leader assigns work as an intent, numbered by an increasing generation. The host accepts
-//! only a higher generation, and never while an operation of the previous one is running, so that
-//! two generations cannot act at once.
+//! only a higher generation, and never while an *effect* (an operation on the host) of the previous one is
+//! running, so that two generations cannot act at once.
 //!
 //! A *permit* is the leader's permission for one disruptive step: a drain, a restart or a start. The
 //! leader repeats its safety checks before it grants one, so that a host cannot take its node down on an
@@ -32,7 +32,7 @@ const PERMIT_RETRY_INTERVAL: Millis = Millis(1_000);
 /// The state of a permit request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PermitStatus {
-    /// The newest attempt is committed, and its lease is valid until `not_after_ms`.
+    /// The leader has granted the newest request, and its lease is valid until `not_after_ms`.
     Granted {
         not_after_ms: u64,
     },
@@ -43,8 +43,11 @@ pub(super) enum PermitStatus {
     },
 }
 
-/// Brings the ledger up to date with a change of the replicated state. The host numbers its reports, and
-/// `applied.sequence` is the highest number that the cluster has applied.
+/// Stores a new `AppliedState`, and brings the ledger (the host's durable record of its work) up to date
+/// with it.
+///
+/// The host numbers its reports, and `applied.sequence` is the highest number that the cluster has applied.
+/// If that is higher than the ledger's own number, the ledger was lost or restored from an old copy.
 pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedState) {
     if applied.sequence > context.ledger.reports.sequence {
         discard_stale_work(context, &applied);
@@ -52,9 +55,9 @@ pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedSt
     // If the ledger is behind the log, continue from the log's sequence number. The log would
     // reject lower ones.
     context.ledger.reports.sequence = context.ledger.reports.sequence.max(applied.sequence);
-    // A ledger that was restored from an old copy reuses sequence numbers, so the cluster may have
-    // ignored reports of data loss. Find those before the outbox of pending reports is pruned, and send
-    // them again.
+    // A restored ledger reuses sequence numbers, so the cluster may have ignored its reports of data loss
+    // as duplicates. Find those losses before `prune_outbox` drops the reports that look delivered, and
+    // report them again below.
     let missed_losses = reports::missed_losses(context, &applied);
     reports::prune_outbox(context, &applied);
     context
@@ -80,12 +83,12 @@ fn update_deadlines(context: &mut StepContext, applied: &AppliedState) {
     }
 }
 
-/// Discards work from a ledger that was restored from an old copy. The caller detects such a
-/// ledger by the log containing reports that the ledger lacks.
+/// Discards outdated work from a ledger that was restored from an old copy.
 ///
-/// If the cluster has no open permit for the ledger's work, that work has ended since the copy was made,
-/// or never began. Resuming it could restart a serving database that the leader does not count as
-/// unavailable.
+/// A permit is *open* from its grant until the host reports the work's result. If the cluster has no open
+/// permit for the ledger's work, that work has ended since the copy was made, or has not disrupted the
+/// database yet. Resuming it could restart a serving database that the leader does not count as
+/// unavailable. The work is kept if the ledger shows an effect in progress.
 fn discard_stale_work(context: &mut StepContext, applied: &AppliedState) {
     let open = |work: &Work| {
         let mut open = applied.open_permits.iter();
@@ -96,9 +99,11 @@ fn discard_stale_work(context: &mut StepContext, applied: &AppliedState) {
     }
 }
 
-/// Makes the intent of the newest generation the current work. This waits while an effect is running,
-/// while the host is restoring or undoing something in a recovery of its own, or while `may_supersede`
-/// forbids it.
+/// Makes the intent of the newest generation the current work. It does nothing yet in three cases:
+///
+/// - An effect is running.
+/// - The host is swapping binaries to recover an unhealthy database outside a plan (`IsolatedRecovery`).
+/// - `may_supersede` forbids replacing the current work.
 pub(super) fn accept_new_generation(context: &mut StepContext) {
     let Some(applied) = newer_applied_state(context) else {
         return;
@@ -118,17 +123,18 @@ pub(super) fn accept_new_generation(context: &mut StepContext) {
         .filter(|intent| intent.generation == applied.generation);
     match intent {
         Some(intent) => context.ledger.work = Some(Work::new(intent, context.now.ms)),
-        // The new generation has no intent: an operator has released the node, or the plan no longer
-        // needs it. Return the node to rotation, and report no result, because the leader expects none.
+        // The new generation has no intent: an operator has withdrawn the node's work, or the plan no
+        // longer needs the node. Revert the work, and report no result, because the leader expects none.
         None if context.ledger.has_unfinished_work() => revert::begin_revert(context, None),
         None => {}
     }
 }
 
 /// Cancels the running effect if a newer generation is waiting for it to end, and if the effect can be
-/// interrupted safely: a download, a wait for the drain, a rehearsal or an overdue data check. A host
-/// that has lost contact with the quorum also cancels a wait for the drain, to return the node to
-/// rotation.
+/// interrupted safely: a download, a wait for clients to drain, a rehearsal or an overdue data check.
+///
+/// A host that has lost contact with the quorum cannot get a permit for the restart. It therefore also
+/// cancels a wait for clients to drain, so that the node can return to rotation.
 pub(super) fn cancel_if_superseded(context: &mut StepContext) {
     let Some(in_flight) = &context.ledger.in_flight else {
         return;
@@ -138,8 +144,8 @@ pub(super) fn cancel_if_superseded(context: &mut StepContext) {
         | Effect::WaitDrained { .. }
         | Effect::Data(DataEffect::Rehearse(_)) => true,
         // `Compare` checks the data after a restart. If it outlasts the deadline for verification, the
-        // leader fails the node and orders a rollback. That rollback could never start behind a hung
-        // `Compare`.
+        // leader marks the node as failed and orders a rollback. A hung `Compare` must then be cancelled,
+        // or that rollback could never start.
         Effect::Data(DataEffect::Compare) => context.work().is_some_and(|work| {
             context.elapsed(work.since_ms) >= work.intent.deadlines.checked_verifying_max().0
         }),
@@ -170,8 +176,9 @@ fn newer_applied_state(context: &StepContext) -> Option<AppliedState> {
         .cloned()
 }
 
-/// Whether the new generation may replace the current work. After the commit point only a
-/// rollback may, because anything else could abandon the node between the swap and the start.
+/// Whether the new generation may replace the current work. Once the work has passed its commit point
+/// (`is_committed`), only a rollback may replace it. Any other work could leave the node stopped, or with a
+/// swapped binary that was never started.
 fn may_supersede(context: &StepContext, applied: &AppliedState) -> bool {
     let supersedes = |goal: &Goal| match goal {
         Goal::Rollback { .. } => true,
@@ -205,7 +212,7 @@ pub(super) fn poll_permit(context: &mut StepContext, kind: PermitKind) -> Permit
     else {
         return request_permit(context, kind, context.now.ms);
     };
-    // The permit is usable if it is committed and its lease has not expired.
+    // The permit is usable if the leader has granted it and its lease has not expired.
     let lease_end = request
         .sent_ms
         .map(|sent| sent.saturating_add(PERMIT_LEASE.0));

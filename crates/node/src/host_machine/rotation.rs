@@ -49,16 +49,19 @@ impl Rotation {
 pub(super) struct Balancers {
     /// The readiness that all load balancers have acknowledged, if they have.
     pub acknowledgement: Option<Acknowledgement>,
-    /// The waits that this host may skip, because it has no load balancer or makes clients wait during
-    /// a restart.
+    /// The waits for load balancers that this host may skip. The set is empty unless the host's firewall
+    /// makes clients wait during a restart. Without that, a request that still arrived would fail.
     pub skipped_waits: BTreeSet<BalancerWait>,
 }
 
 impl StepContext<'_> {
     /// Whether the load balancers can be assumed to have noticed the node's readiness, which has not
-    /// changed since `since_ms`. That is so once all of them have acknowledged it, or once the plan's
-    /// time for `wait` has passed, or if that wait is skipped. `work` is the update or drain in
-    /// progress.
+    /// changed since `since_ms`. `work` is the update or drain in progress, and `wait` names which of its
+    /// deadlines applies. Returns true in any of these cases:
+    ///
+    /// - Every load balancer has received the current readiness.
+    /// - The work skips `wait`.
+    /// - The time that the plan allows for `wait` has passed.
     pub(crate) fn balancers_follow(&self, work: &Work, since_ms: u64, wait: BalancerWait) -> bool {
         let is_acknowledged =
             self.memory
@@ -73,16 +76,17 @@ impl StepContext<'_> {
             || self.elapsed(since_ms) >= wait.duration(&work.intent.deadlines).0
     }
 
-    /// Whether `work` skips `wait`. Skipping is safe only for an update or a rollback, whose restart
-    /// makes late clients wait. An operator's drain has no target binary and makes no client wait, so
-    /// it skips nothing.
+    /// Whether `work` skips `wait`. If a wait is skipped, clients may still arrive while the database is
+    /// down. That is safe only in an update or a rollback, where the firewall makes them wait. An
+    /// operator's drain, which has no target binary, makes no client wait, so it skips nothing.
     pub(crate) fn skips(&self, work: &Work, wait: BalancerWait) -> bool {
         work.intent.goal.target_binary().is_some()
             && self.memory.balancers.skipped_waits.contains(&wait)
     }
 
-    /// Puts the node in or out of rotation. The node stays out until its data has passed the checks
-    /// that follow a restart, so that clients never read an incomplete database.
+    /// Sets the readiness that load balancers poll. After a restart, the node stays "not ready" until its
+    /// data has passed the checks, even if `ready` is true, so that clients never read an incomplete
+    /// database.
     pub(crate) fn set_ready(&mut self, ready: bool) {
         let ready = ready && !data_checks::is_comparison_due(self);
         if self.ledger.rotation.ready != ready {

@@ -6,8 +6,8 @@
 //! of its nodes runs, so that such a start never puts an older binary on newer data.
 //!
 //! Every second, each node's daemon publishes a `Sharer` report, reads those of the others, and calls
-//! `decide`. Throughout this module, `file` is the digest of the shared file's current content. The file
-//! *follows* a binary by being replaced with it.
+//! `decide`. Throughout this module, "the file" is the shared file, and the parameter `file` is the digest
+//! of its current content. The file *follows* a binary by being replaced with it.
 
 #[cfg(test)]
 mod tests;
@@ -31,11 +31,12 @@ pub struct History {
     /// binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Digest>,
-    /// The file's content when it was last equal to a node's binary. If the file holds neither this nor a
-    /// node's binary, an operator has replaced it.
+    /// The binary that the file held when its content was last recognized as a node's binary. If the file
+    /// holds neither this binary nor one that a node needs, an operator has replaced the file.
     pub followed: Option<Binary>,
-    /// The digest of every binary that `followed` has named. The daemon may put a backed-up binary into the
-    /// file only if the file has held that binary before.
+    /// The digest of every binary that `followed` has named. A daemon may refill the file from a node's
+    /// backup of a previous binary only if that binary is listed here. Any other backup may come from a
+    /// file that the database's user could change, and the other nodes must not run it.
     pub held: BTreeSet<Digest>,
     /// The file's content when it was last run by a database that aegis-updates does not manage. That
     /// database's data may need this version, so no daemon puts an older one in the file.
@@ -51,9 +52,13 @@ pub struct Sharer {
     pub running: Option<Digest>,
     /// The target of the update or rollback that the node is in.
     pub updating_to: Option<Digest>,
-    /// The file can be replaced without changing which binary this node starts after a reboot, because the
-    /// process manager's saved configuration names the private copy. This is also set for a PM2 node that
-    /// no plan has restarted: between plans, PM2's saved entry for it deliberately names the shared file.
+    /// The node does not block a replacement of the file. Normally this means that the node has *moved*:
+    /// its process manager's saved configuration names the private copy, so a replacement does not change
+    /// which binary the node starts after a reboot.
+    ///
+    /// As an exception, this is also set for a PM2 node that still runs the shared file while no plan is
+    /// active. PM2 would restart that file after a crash, so its saved configuration is left to name the
+    /// same file.
     pub has_moved: bool,
     #[serde(default)]
     pub access: Access,
@@ -69,7 +74,8 @@ pub enum Access {
     /// A start from the configuration runs the shared file itself, as with PM2.
     #[default]
     Direct,
-    /// A mount in the systemd unit puts the private copy in the file's place.
+    /// The systemd unit mounts the private copy over the file's path, so the unit never starts the shared
+    /// file.
     Covered,
     /// Like `Covered`, and the unit reaches the file through a symbolic link, as in `current/bin/db`.
     /// The file is then part of one release's directory.
@@ -84,8 +90,7 @@ pub type Sharers = [(NodeName, Option<Sharer>)];
 pub enum Decision {
     /// The file stays as it is, and there is nothing to report.
     Keep,
-    /// The file must change, but only once no node would be started from it after a reboot. See
-    /// `Sharer::has_moved`.
+    /// The file must change, but some node has not moved to its private copy yet (`Sharer::has_moved`).
     AwaitMoves,
     /// The file is to be replaced with this binary.
     Replace(Binary),
@@ -113,8 +118,9 @@ impl Sharer {
     /// now.
     ///
     /// A release can rewrite the data as soon as it starts, so `target` becomes the node's `settled` binary
-    /// before that start. This is skipped for a downgrade, which leaves the file's newer version safe to
-    /// start, and for a node whose configuration cannot start the shared file.
+    /// before that start. In two cases, this function records nothing and returns false: if the update is a
+    /// downgrade, because the file's newer version stays safe to start, and if the node's configuration
+    /// cannot start the shared file.
     pub fn expect_start(&mut self, target: &Binary) -> bool {
         let is_up_to_target = |it: &Binary| is_below(&it.version, &target.version) || it == target;
         let must_follow = self.access == Access::Direct
@@ -130,8 +136,9 @@ impl Sharer {
         self.access == Access::Direct && self.history.rejected == Some(file)
     }
 
-    /// If the file still holds a binary that this node has rolled back, only because another node's daemon
-    /// does not respond, returns that other node.
+    /// Returns the node whose unresponsive daemon keeps a rolled-back binary in the file. That happens if
+    /// this node has rolled back from the file's binary and no responding node needs that binary, because
+    /// `decide` replaces the file only once every daemon has reported.
     ///
     /// Returns `None` during a plan. The plan already reports the unresponsive daemon, and may be
     /// installing the same binary again.
@@ -179,8 +186,8 @@ impl History {
         };
         self.followed = Some(binary.clone());
         self.held.insert(file);
-        // No daemon puts a version below `run_by_other` in the file. If the file holds one anyway, an
-        // operator has overruled that minimum, so forget it.
+        // `run_by_other` is the minimum version that a daemon may put in the file. If the file holds a
+        // lower version anyway, an operator has overruled that minimum, so forget it.
         self.run_by_other
             .take_if(|minimum| is_below(&binary.version, &minimum.version));
         if is_run_by_other {

@@ -1,18 +1,24 @@
 //! During an update, puts the new release into a binary file that several nodes share, before that
 //! release first starts on the live data.
 //!
-//! Several nodes on one machine may have been started from the same binary, the *shared file*. To be
-//! updated one at a time, each node *moves* to a private copy of it. An operator's PM2 configuration can
-//! still start the shared file, however. A new release may rewrite the data as soon as it starts, so from
-//! then on the shared file must not be older than that release. The replacement has two steps:
+//! Several nodes on one machine may have been started from the same binary, the *shared file*. So that the
+//! nodes can be updated one at a time, each node *moves*: its process manager is set to start a private
+//! copy of the binary. But the operator's PM2 configuration still names the shared file, and a start by
+//! hand may use it. A new release may rewrite the data as soon as it starts, and an older binary could
+//! damage that data. The shared file is therefore replaced before the release starts.
 //!
-//! - `prepare_shared` runs while the node still serves. It waits until every node has moved, and writes
-//!   the release beside the shared file.
-//! - `raise_shared` runs just before the start, and renames that file into place.
+//! Every second, the parent module runs a *pass* (`run_pass`), which moves this node or replaces the shared
+//! file as needed, and reports any failure. `Follower` holds the state of those passes. The executor has a
+//! `Follower` only if its node shares a binary.
 //!
-//! A failed replacement never keeps the database down. Every second, the parent module runs a *pass*
-//! (`run_pass`), which moves this node or replaces the file as needed, and reports a failure. `Follower`
-//! holds the state of those passes. The executor has one only if its node shares a binary.
+//! An update cannot leave the replacement to the next periodic pass, so it takes two steps of its own:
+//!
+//! - `prepare_shared` runs while the node still serves. It waits until every node has moved, because a
+//!   reboot would otherwise start the new release on the other nodes too. It then writes the release beside
+//!   the shared file.
+//! - `raise_shared` runs just before the start, and runs a pass that renames the new file into place.
+//!
+//! If either step fails, the database is started anyway.
 
 use std::path::Path;
 use std::time::Duration;
@@ -33,7 +39,7 @@ const PREPARE_WAIT: Duration = Duration::from_secs(15);
 const REPLACE_WAIT: Duration = Duration::from_secs(10);
 
 impl Executor {
-    /// Writes the update's target beside the shared file, once the other nodes have moved.
+    /// Writes the update's target binary beside the shared file, once the other nodes have moved.
     pub(in crate::executor) async fn prepare_shared(&self) {
         let Some(follower) = &self.follower else {
             return;
@@ -48,16 +54,19 @@ impl Executor {
         }
     }
 
-    /// Decides what would happen to the shared file if the update started its target now. If the file
-    /// would be replaced, writes the target beside it. Returns the decision, or `None` if the shared file
-    /// need not follow this start (as in a downgrade) or if the nodes' state cannot be read.
+    /// Decides what would happen to the shared file if the update started its target now. If the file would
+    /// be replaced, writes the target beside it. Also moves this node, if necessary.
+    ///
+    /// Returns the decision. Returns `None` if this start does not require a replacement (as in a
+    /// downgrade), or if the nodes' state cannot be read.
     async fn try_prepare(&self, follower: &Follower) -> Option<Decision> {
         let state = &mut *follower.state.lock().await;
         let latest = self.latest.borrow().clone();
         let node = &latest.ledger.as_ref()?.node;
         let target = latest.target()?;
-        // `expect_start` records a start in this node's report to the other daemons (`own`). The start
-        // has not happened yet, so this function calls it only on clones of that report.
+        // `state.own` is this node's report to the other daemons. `expect_start` records a start in a
+        // report, and returns whether that start requires a replacement. The start has not happened yet, so
+        // this function calls `expect_start` only on clones of the report.
         let concerns_file = state.own.clone().expect_start(target);
         if !concerns_file {
             return None;
@@ -76,8 +85,8 @@ impl Executor {
             let prepared = self
                 .replace_shared(&follower.path, &survey, target.digest, Part::Prepare)
                 .await;
-            // An error is ignored here. `raise_shared` then writes the file itself, and a failure of that
-            // attempt is reported.
+            // An error is ignored here. `raise_shared` then tries to write the file again, and reports
+            // the error if that attempt fails too.
             state.prepared = Some((target.digest, prepared.unwrap_or_default()));
         }
         Some(decision)
@@ -97,8 +106,8 @@ impl Executor {
         let target = Binary { version, digest };
         let replace = async {
             let state = &mut *follower.state.lock().await;
-            // A daemon's first pass loads the stored history of this node's binaries. Run that pass now,
-            // because later it would overwrite what `expect_start` records.
+            // A daemon's first pass loads this node's history of binaries from disk. If no pass has run
+            // yet, run one now. Loading the history later would overwrite what `expect_start` records.
             if state.stored.is_none() {
                 self.run_pass(follower, state).await?;
             }
@@ -117,8 +126,9 @@ impl Executor {
             );
         }
     }
-    /// Deletes the release that `prepare_shared` wrote beside the shared file at `path`, if the update
-    /// was withdrawn before its start. The first call also looks for such a file from an earlier daemon.
+    /// Deletes the release that `prepare_shared` wrote beside the shared file at `path`. A pass calls this
+    /// if no replacement is due, for example because the update was cancelled. The first call also deletes
+    /// such a file that was left before the daemon restarted. `file` is the shared file's digest.
     pub(super) async fn discard_prepared(&self, path: &Path, state: &mut State, file: Digest) {
         let may_exist = state.prepared.take().is_some() || !state.has_checked_leftover;
         state.has_checked_leftover = true;

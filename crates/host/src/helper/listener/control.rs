@@ -2,11 +2,15 @@
 //! process that shuts clients out during a restart, stores the peers' replicated writes, and
 //! replays them later. Either process can restart at any time, and both use `Control`.
 //!
-//! The daemon *holds* the listener for a restart: the listener then stores the peers' writes in a *queue*
-//! on disk, and may not replay them. The daemon *releases* the hold when the replay may start. A hold's
-//! `Terms` say whom the listener's firewall *rules* keep from the database. Once no client can write, the
-//! listener records a *fence*, an ID for this period without writes. If the daemon finds the same fence
-//! before and after a restart, nothing has written in between.
+//! Before a restart, the daemon begins a *hold*: the listener then stores the peers' writes in a *queue* on
+//! disk, and may not replay them. The daemon *releases* the hold when the replay may start.
+//!
+//! During a hold, the listener's firewall *rules* keep connections from the database. The hold's `Terms`
+//! say whose: those of `Everyone` (the default), of everyone `Except` the stop command of the database's
+//! systemd unit, of the `Peers` only, or of `Nobody`.
+//!
+//! Once no client can write, the listener records a *fence*, an ID for this period without writes. If the
+//! daemon finds the same fence before and after a restart, nothing has written in between.
 //!
 //! | File | Written by | Meaning |
 //! |---|---|---|
@@ -51,8 +55,8 @@ pub(crate) struct Control {
 pub(super) struct Flag(&'static str);
 
 impl Flag {
-    /// The listener intercepts and stores every replicated write. If this flag is set while `lock` is
-    /// free, the listener was killed.
+    /// The listener intercepts and stores every replicated write. A listener clears this flag before it
+    /// exits, so a set flag without a running listener means that the listener was killed.
     pub(crate) const ACTIVE: Self = Self("active");
     /// Peers and clients reach the database.
     pub(crate) const OPEN: Self = Self("open");
@@ -61,16 +65,16 @@ impl Flag {
     pub(crate) const MARKER: Self = Self("marker");
     /// Like `MARKER`, for a database on IPv6. The daemon's address is then `FENCE_SOURCE_V6`.
     pub(crate) const MARKER_V6: Self = Self("marker.v6");
-    /// To raise the fence, the listener reset a connection whose request the database may still be
-    /// executing.
+    /// To raise the fence, the listener has reset the clients' connections. The database may still be
+    /// executing a request from one of them.
     pub(crate) const CUT: Self = Self("cut");
     /// This hold gets no fence, so the daemon must not wait for one. For example, the listener could not
     /// end a client's connection, or the terms let clients in.
     pub(crate) const UNFENCED: Self = Self("unfenced");
     /// Clients that were waiting have been refused.
     pub(crate) const REFUSED: Self = Self("refused");
-    /// The listener did not run for longer than a peer waits, so it may have missed writes. `report`
-    /// includes this flag.
+    /// The listener was suspended or stalled for longer than a peer waits for a response, so it may have
+    /// missed writes. `Control::report` includes this flag.
     pub(crate) const PAUSED: Self = Self("paused");
 }
 
@@ -78,8 +82,8 @@ impl Flag {
 /// time follows the prefix.
 const ABANDONED_PREFIX: &str = "undelivered-";
 
-/// Returns the path of `Flag::MARKER`, the file that exists while this host may shut its database's
-/// clients out. `directory` is where the daemon keeps the state of its data checks.
+/// Returns the path of `Flag::MARKER`. The daemon's database client checks that file to choose its source
+/// address. `directory` is where the daemon keeps the state of its data checks.
 pub fn fence_marker(directory: &Path) -> PathBuf {
     Control::new(directory).directory.join(Flag::MARKER.0)
 }
@@ -155,9 +159,9 @@ impl Control {
         self.read_terms("terms-in-effect")
     }
 
-    /// Reads the terms in the link `name`. A missing link means the default, `Everyone`. Unreadable terms
-    /// count as `Nobody` (no rules): they must neither keep clients out nor prove that clients were kept
-    /// out.
+    /// Reads the terms that `write_terms` has stored in the symbolic link `name`. A missing link means the
+    /// default, `Everyone`. An unreadable link counts as `Nobody`, so that the listener does not keep
+    /// clients out by mistake, and the daemon does not wrongly assume that they were kept out.
     fn read_terms(&self, name: &str) -> Terms {
         match fs::read_link(self.directory.join(name)) {
             Ok(text) => serde_json::from_str(&text.to_string_lossy()).unwrap_or(Terms::Nobody),
@@ -191,7 +195,8 @@ impl Control {
         self.directory.join("given-up").exists()
     }
 
-    /// Returns whether waiting clients were refused since the last call.
+    /// Returns whether the listener has refused waiting clients since the last call, and clears
+    /// `Flag::REFUSED`.
     pub(crate) fn take_refusal(&self) -> bool {
         self.has(Flag::REFUSED) && self.set(Flag::REFUSED, false).is_ok()
     }
@@ -259,14 +264,15 @@ impl Control {
         self.directory.join(flag.0).exists()
     }
 
-    /// Whether a flag is known not to be set. One that cannot be read is neither set (`has`) nor
-    /// clear.
+    /// Whether a flag is known not to be set. If the flag's file cannot be checked, both this and `has`
+    /// return false.
     fn is_clear(&self, flag: Flag) -> bool {
         is_missing(&self.directory.join(flag.0))
     }
 
-    /// Records that this listener's rules are in place, with the current time as its ID. A symbolic
-    /// link is atomic, and needs no free block.
+    /// Records that this listener's rules are in place, with the current time as the listener's ID. The ID
+    /// is stored as the target of a symbolic link, which is created atomically and needs no free disk
+    /// block.
     pub(super) fn announce(&self) -> Result<(), Error> {
         let path = self.directory.join("listener");
         let linked = std::os::unix::fs::symlink(since_boot_ms().to_string(), &path);
@@ -281,15 +287,17 @@ impl Control {
         }
         match fs::read_link(self.directory.join("listener")) {
             Ok(id) => id.to_str()?.parse().ok(),
-            // A listener that stores writes counts even without an ID.
+            // An active listener has its rules in place even if its ID cannot be read. Use 0 as its ID.
             Err(_) => self.has(Flag::ACTIVE).then_some(0),
         }
     }
 
-    /// Records a fence, which the listener's process and `number` identify.
+    /// Records a fence. Its ID consists of the listener's process and `number`, which counts the fences
+    /// that this process has raised.
     ///
-    /// The stop command of the database's systemd unit may be let through the rules. `admitted` counts
-    /// the packets that it has sent, and is part of the record because that command may have written.
+    /// `Terms::Except` lets the stop command of the database's systemd unit through the rules. `admitted`
+    /// counts the packets that this command has sent. The command may have written to the database, so a
+    /// nonzero count is appended to the ID, and the daemon no longer finds the same fence.
     pub(crate) fn raise_fence(&self, number: u64, admitted: u64) -> Result<(), Error> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let path = self.directory.join("fence");
@@ -310,6 +318,7 @@ impl Control {
     /// Returns the fence, if the listener that raised it is still running.
     pub(crate) fn fence(&self) -> Option<Fence> {
         let fence = Fence(fs::read_to_string(self.directory.join("fence")).ok()?);
+        // `Fence::hold` returns the ID without the packet count that `raise_fence` may have appended.
         let (listener, _number): (ProcessIdentity, u64) =
             serde_json::from_str(fence.hold()).ok()?;
         (listener.is_running() && self.is_running()).then_some(fence)
@@ -386,8 +395,8 @@ impl Control {
         Ok(None)
     }
 
-    /// Reads what has become of the stored writes. Adds two facts that are kept outside `report.json`:
-    /// the count of `note_refusal`, and `Flag::PAUSED`.
+    /// Reads what has become of the stored writes. Adds two facts that are kept outside `report.json`: the
+    /// dropped writes that `note_refusal` has counted, and `Flag::PAUSED`.
     pub(crate) fn report(&self) -> Result<Report, DataError> {
         let report = json_file::read(&self.directory.join("report.json"));
         let mut report: Report = report.map_err(failed)?.unwrap_or_default();
@@ -397,8 +406,9 @@ impl Control {
         Ok(report)
     }
 
-    /// Counts a peer's write that the listener could not store, if the report cannot be saved either. The
-    /// count is the length of the sparse file `lock`, which can grow on a full disk.
+    /// Counts a peer's write that the listener had to drop. Used if neither the write nor `report.json` can
+    /// be saved. The count is stored as the length of the sparse file `lock`, which can grow on a full
+    /// disk.
     pub(super) fn note_refusal(&self) {
         let lock = File::options()
             .write(true)

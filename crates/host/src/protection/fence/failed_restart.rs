@@ -1,15 +1,17 @@
 //! Keeps the fence from prolonging the outage after a restart has failed.
 //!
-//! The *fence* is the set of firewall rules with which the *listener* process keeps clients from the
-//! database during a planned restart. The listener also stores the writes that the database's peers
-//! replicate, and replays them later. `Terms` name who is kept out: everyone, only the peers, or nobody.
-//! The fence is removed early in two cases:
+//! During a planned restart, the *listener* process keeps clients from the database with firewall rules,
+//! the *fence*. The listener also stores the writes that the database's peers replicate, and replays them
+//! later. `Terms` name who is kept from the database: everyone, only the peers, or nobody.
 //!
-//! - In a rollback, even the previous binary does not start, so the rules may be the cause. The host
+//! Clients are normally let in only after the restarted database has passed the data checks. This file lets
+//! them in earlier in two cases:
+//!
+//! - If even the previous binary does not start in a rollback, the rules may be the cause. The host then
 //!   *steps aside*: it tries one more start without any rules.
-//! - The host has *given up*: it makes no further attempt to restart the database. `review` then keeps
-//!   the fence only while there is a reason, for example that clients' writes could make a loss
-//!   permanent.
+//! - If the host makes no further attempt to restart the database, it has *given up*. `review` then keeps
+//!   the fence only while there is a reason. For example, data may be missing, and clients' writes could
+//!   make that loss permanent.
 
 use aegis_updates_host_os::{MutexExt as _, since_boot_ms};
 use aegis_updates_model::base::digest::Digest;
@@ -25,9 +27,9 @@ use crate::protection::state::State;
 impl FenceControl {
     /// Removes all firewall rules for the last attempt to start `binary`.
     ///
-    /// Without the rules, clients can write before the data is checked. This therefore does nothing
-    /// unless `binary` is the last binary that passed the checks, and the data files are back as that
-    /// binary left them.
+    /// Without the rules, clients can write before the data is checked. This function therefore does
+    /// nothing unless the start is known to be safe: `binary` was the last to pass the data checks, and the
+    /// data files are in the state in which that binary left them.
     pub(crate) async fn step_aside(&self, binary: Digest) -> Result<(), DataError> {
         let state = self.state_file.lock().await?;
         // `restart_coverage` holds the listener's settings for this restart. Without it, there are no
@@ -40,11 +42,12 @@ impl FenceControl {
         }
         tracing::warn!("starting the previous binary without the firewall rules");
         if !coverage.listener.peers.is_empty() {
-            // Without the rules, the listener misses what the peers replicate. Note that possible loss in
-            // the record from which the operator's report is made.
+            // Without the rules, the listener cannot store the peers' writes, so the node may miss some.
+            // `standby` keeps the notes about such possible losses, which are later reported to the
+            // operator.
             let mut record = self.standby.lock_record().await?;
             record.note([Note::SteppedAside]);
-            // If the disk is full, that possible loss is still reported from memory.
+            // If the note cannot be saved, for example on a full disk, it is still reported from memory.
             let _ = record.save().await;
         }
         self.change_terms(Terms::Nobody).await
@@ -53,8 +56,9 @@ impl FenceControl {
     /// Ends the attempt that `step_aside` began, if any. The listener stores the peers' writes again, but
     /// clients stay admitted.
     ///
-    /// `has_started` is true if the database has started without the rules. It is stored as
-    /// `has_stepped_aside`, so that the host later blames the rules for the failure, and not the release.
+    /// `has_started` is true if the database has started without the rules. That suggests that the rules,
+    /// and not the release, made the earlier starts fail. The value is stored as `has_stepped_aside`, so
+    /// that the host reports that cause to the cluster.
     pub(crate) async fn step_back(&self, has_started: bool) -> Result<(), DataError> {
         if self.site.control().terms() != Terms::Nobody {
             return Ok(());
@@ -74,12 +78,12 @@ impl FenceControl {
         }
     }
 
-    /// Whether the host is known to be neither working on a restart nor expecting its rollback.
+    /// Whether `note_progress` has last recorded that the host has given up. False until its first call.
     pub(crate) fn has_given_up(&self) -> bool {
         *self.is_progressing.locked() == Some(false)
     }
 
-    /// Returns why clients are still shut out, although the host has given up.
+    /// If the host has given up but still shuts clients out, returns the reason that `review` has recorded.
     pub(crate) fn cause(&self) -> Option<FenceCause> {
         let cause = self.cause.locked().map(|(cause, _since_ms)| cause);
         cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
@@ -109,19 +113,20 @@ impl FenceControl {
         }
     }
 
-    /// Lowers the fence, unless a step of the data checks is running or a new attempt has begun.
+    /// Lets clients in, and allows the listener to replay the peers' writes. Does nothing if a data check
+    /// holds the state file's lock, or if the host has begun another attempt to restart the database.
     async fn let_clients_in(&self) -> Result<(), DataError> {
         let Some(_lock) = self.state_file.try_lock().await? else {
             return Ok(());
         };
-        // A new attempt clears `has_given_up` before it takes the lock, so this check cannot miss an
-        // attempt that already relies on the fence.
+        // Another attempt makes `has_given_up` false before it locks the state file. This function holds
+        // that lock, so it cannot miss an attempt that already relies on the fence.
         if !self.has_given_up() {
             return Ok(());
         }
         tracing::warn!("letting clients in, although the data is not checked");
-        // `release` allows the listener to replay, but the listener lets clients in only after that
-        // replay, which needs a healthy database. Changing the terms lets clients in at once.
+        // `release` allows the replay. It is not enough here, because the listener would let clients in
+        // only after the replay, which needs a healthy database. `Terms::Peers` lets clients in at once.
         let changed = self.change_terms(Terms::Peers).await;
         self.site.control().release().and(changed)
     }

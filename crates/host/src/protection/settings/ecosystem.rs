@@ -1,15 +1,20 @@
 //! Finds the edits that an operator has made to PM2's *ecosystem file*, the script that declares
 //! the database's arguments and variables.
 //!
+//! PM2 reads the file when the operator starts the database (an *app*, in PM2's terms), and stores the
+//! resulting settings. It does not notice later changes to the file.
+//!
 //! The root helper runs the script, and the settings that result are an *evaluation*. An *edit* is the
-//! difference between the current evaluation and an earlier, stored one: the *baseline*. An edit is
-//! *pending* until PM2 has it.
+//! difference between the current evaluation and an earlier, saved one: the *baseline*. An edit is
+//! *pending* until PM2's stored settings include it.
 //!
-//! Comparing the evaluation only with PM2's settings would find false edits. The script can read
-//! environment variables, which may have had other values in the operator's shell when PM2 ran it.
+//! Without a baseline, the host could only compare the evaluation with PM2's settings, and would find false
+//! edits. The script can read environment variables, which may have had other values in the operator's
+//! shell when PM2 ran it.
 //!
-//! The file may have several `env_NAME` sections, of which `pm2 start --env NAME` selects one. PM2
-//! does not record which, so the host has to infer it.
+//! The file may have several `env_NAME` sections, of which `pm2 start --env NAME` selects one. PM2 does not
+//! record which. Unless the daemon's configuration names the section, the host infers it from PM2's stored
+//! variables.
 
 use std::path::Path;
 
@@ -29,9 +34,9 @@ use crate::protection::launcher::Helper;
 
 /// Compares the app's ecosystem file with its baseline. `stored` is what PM2 has stored for the app.
 ///
-/// Returns a `Source` with both evaluations, the edit that a plan can apply, and notes for the operator
-/// about the differences that no plan applies. An error is a note that explains why no edit can be applied
-/// at all.
+/// Returns a `Source` that holds the baseline and the current evaluation, the edit that a plan can apply,
+/// and notes for the operator about the differences that no plan applies. An error is a note that explains
+/// why no edit can be applied at all.
 ///
 /// If no edit is pending, the current evaluation becomes the baseline.
 pub(super) async fn find_edit(
@@ -48,6 +53,8 @@ pub(super) async fn find_edit(
     let current = evaluate(stored, &file.path, helper)
         .await
         .map_err(not_evaluated)?;
+    // The daemon saves its baseline in `helper.directory`. Until it has saved one, `baseline` returns the
+    // one that the `adopt` command saved, if any.
     let recorded = file.clone().recorded_in(&helper.directory);
     let baseline = run_blocking(move || recorded.baseline())
         .await
@@ -59,6 +66,7 @@ pub(super) async fn find_edit(
         current: &current,
         stored: &stored.settings,
     };
+    // The `env_NAME` section that PM2 uses, or `None` if it is not configured and cannot be inferred.
     let env = comparison.certain_env(file.env.as_deref());
     let found = match env {
         Some(env) => comparison.edit_in(env),
@@ -67,8 +75,8 @@ pub(super) async fn find_edit(
             FileEdit::default()
         }
     };
-    // Nothing is pending, but the baseline is missing or outdated. Either this is the first evaluation, or
-    // the operator has applied every edit to PM2 by hand.
+    // Save a new baseline if nothing is pending and the old one is missing or outdated. Either this is the
+    // first evaluation, or the operator has applied every edit to PM2 by hand.
     if has_no_pending_edit(&found) && baseline.as_ref() != Some(&current) {
         set_baseline(helper, &current)
             .await
@@ -78,12 +86,13 @@ pub(super) async fn find_edit(
     // `Recreation` describes how an operator recreates the app in PM2, to apply the whole file by hand.
     let manual_steps = || Box::new(Recreation::new(stored, Some(&current), env));
     let mut notes = Vec::new();
-    // These keys were edited, but PM2's value did not come from the file as the host evaluates it. The
-    // operator's shell may supply the value, so the host does not trust the new one either.
+    // The `overridden` keys were edited, but their values may depend on the operator's shell: for example,
+    // PM2's value is not the one in the baseline. The host cannot see that shell, so its evaluation of the
+    // new values could be wrong, and no plan applies them.
     if !found.overridden.is_empty() {
         notes.push(Note::NotApplied(found.overridden, manual_steps()));
     }
-    // These keys were not edited, but have another value in PM2.
+    // The `differing` keys were not edited, but have another value in PM2 than in the file.
     if !found.differing.is_empty() {
         notes.push(Note::Differs(found.differing, manual_steps()));
     }
@@ -108,9 +117,9 @@ async fn evaluate(
     evaluated.map_err(|why| DataError::unavailable(why.to_string()))
 }
 
-/// Fails if any `env_NAME` section has a pending edit. Called if the host cannot infer which section PM2
-/// uses. The host could then apply the wrong section, so the error asks the operator to configure the right
-/// one.
+/// Fails if any `env_NAME` section has a pending edit. Called if the host does not know which section PM2
+/// uses. A guess could apply the wrong section's settings, so the error asks the operator to name the
+/// section in the daemon's configuration.
 fn require_no_edit_in_any_env(comparison: &Comparison) -> Result<(), Note> {
     let is_unedited = |env| has_no_pending_edit(&comparison.edit_in(env));
     if comparison.envs().into_iter().all(is_unedited) {
@@ -153,8 +162,8 @@ impl StartSettings {
         }
         let pid = self.site.process.find_process().await.ok()??.pid;
         let running = run_blocking(move || Launch::from_pid(pid)).await?;
-        // The `adopt` command normally stores the first baseline, in the file `adopted`. If that file is
-        // missing, call `find_edit`, which records a baseline as a side effect.
+        // The `adopt` command normally saves the first baseline, at the path `file.adopted`. If it has not,
+        // call `find_edit`, which saves a baseline as a side effect.
         if let Declared::Pm2(stored) = self.site.process.declared(&running).await.ok()?
             && let Some(file) = &stored.ecosystem
             && !file.adopted.exists()

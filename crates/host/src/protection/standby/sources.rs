@@ -1,12 +1,13 @@
 //! Measures the *source* addresses from which peers connect to this node's database.
 //!
 //! While the database restarts, the *listener* process stores the peers' replicated writes and shuts
-//! clients out. It tells them apart by their source address. A peer's kernel chooses the source by its
-//! routes, so it can differ from the address that the peer listens on. The listener would mistake that
-//! peer for a client, and its writes would arrive out of order or not at all. Mistaking a client for a
-//! peer loses nothing, so every possible source is included.
+//! clients out. It tells peers from clients by their source address. A peer's kernel chooses the source by
+//! its routes, so the source can differ from the address that the peer listens on. If the listener did not
+//! know that source, it would mistake the peer for a client, and the peer's writes would arrive out of
+//! order or not at all. Mistaking a client for a peer loses nothing, so every possible source is included.
 //!
-//! `measure` asks each peer's daemon for its sources, and that daemon finds them with `towards`.
+//! This file has both sides of the measurement. `measure` runs on the node that will restart, and asks each
+//! peer's daemon for its sources. That daemon responds with the result of `towards`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -42,11 +43,12 @@ pub(super) struct Sources {
     pub unmeasured: Vec<String>,
 }
 
-/// Returns the sources from which this host connects to the peer database at `database` (`host:port`):
-/// those that the routing table gives, with port 0, and that of a test connection.
+/// Returns the sources from which this host connects to the peer database at `database` (`host:port`). The
+/// result has the sources that the routing table gives, with port 0 because they belong to no connection.
+/// It also has the local address and port of a test connection, if that succeeds.
 ///
-/// `launch` is how the local database was started. Its `--peers` may name the peer by another address, so
-/// every entry with the same port is included.
+/// `launch` is how the local database was started. Its `--peers` may name the same peer by another address,
+/// which may have another route. The source for every entry with the peer's port is therefore included.
 pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr> {
     let mut names = peer_arguments(launch);
     names.retain(|name| port_of(name) == port_of(database));
@@ -62,8 +64,9 @@ pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr>
 
 /// Makes a test connection to the peer's database, and returns its local address.
 ///
-/// The database closes the connection first, so the peer's kernel lists it for another minute. The peer's
-/// daemon finds it there by its port, and so learns the source even after an address translation.
+/// The database closes the connection first, so the peer's kernel lists the connection for another minute.
+/// `measure` on the peer finds it in that list by its port, and so learns the source even after a network
+/// address translation (NAT).
 async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
     let mut stream = TcpStream::connect(database).await?;
     let source = stream.local_addr()?;
@@ -75,8 +78,8 @@ async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
     Ok(source)
 }
 
-/// Resolves a peer's name, and returns no address if that fails. Such a peer may have been removed, and
-/// must not keep the others from being measured.
+/// Resolves a peer's name. A failure gives an empty list instead of an error, because the peer may have
+/// been removed, and must not keep the others from being measured.
 pub(super) async fn resolve(name: &str) -> Vec<SocketAddr> {
     lookup_host(name).await.into_iter().flatten().collect()
 }
@@ -101,7 +104,8 @@ async fn is_down(addresses: &[SocketAddr], marked_down: &[SocketAddr]) -> bool {
     !addresses.is_empty()
 }
 
-/// Returns the remote addresses of the database's open and recently closed connections.
+/// Returns the remote addresses of the database's open and recently closed connections, including those
+/// from peers.
 async fn recent_clients(settings: &ListenerSettings) -> BTreeSet<SocketAddr> {
     let states = StateFlags::ESTABLISHED | StateFlags::FIN_WAIT2 | StateFlags::TIME_WAIT;
     let sockets = run_blocking(move || tcp::sockets(states)).await;
@@ -112,7 +116,8 @@ async fn recent_clients(settings: &ListenerSettings) -> BTreeSet<SocketAddr> {
         .collect()
 }
 
-/// Whether it is known that no node of the cluster sends its writes to another.
+/// Whether no node of the cluster is configured to replicate its writes to another. False if that is
+/// unknown.
 pub(super) async fn is_unreplicated(site: &Site) -> bool {
     let state = State::load(&site.helper).await;
     state.is_ok_and(|it| has_no_peers(it.last_launch())) && site.link.others_have_no_peers().await
@@ -134,6 +139,8 @@ pub(super) async fn measure(
     }
     sources.plan = plan;
     let earlier = recent_clients(settings).await;
+    // Ask each peer's daemon for its sources. Each one makes a test connection before it responds, so the
+    // database's connections are listed before and after the requests.
     let requests = members
         .iter()
         .map(|peer| site.link.sources_of(peer, settings.peers.clone()));
@@ -146,8 +153,8 @@ pub(super) async fn measure(
         sources
             .measured
             .extend(resolve(&peer.address).await.iter().map(SocketAddr::ip));
-        // A new connection with a reported port is the peer's test connection. Its address is the source
-        // as this host sees it, after any translation.
+        // A new connection from a port that the peer has reported is the peer's test connection. Its
+        // address is the source as this host sees it, after any NAT.
         let translated = clients
             .difference(&earlier)
             .filter(|client| report.iter().any(|it| it.port() == client.port()));
@@ -155,8 +162,8 @@ pub(super) async fn measure(
             sources.addresses.insert(source.ip().to_canonical());
         }
     }
-    // A peer may have no daemon that responds. Its source is still known if it runs on this host, or if
-    // it connects from the address that it listens on.
+    // A peer's daemon may be missing or unreachable. The peer's source is still known if the peer runs on
+    // this host, or if its listening address has been seen as a source.
     let mut unknown: Vec<String> = Vec::new();
     for name in names {
         let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
@@ -176,6 +183,7 @@ pub(super) async fn measure(
             unknown.push(name.clone());
         }
     }
+    // A peer that is down sends no writes, so its unknown source is harmless. List only the others.
     let mut marked_down = Vec::new();
     for database in site.link.marked_down_databases() {
         marked_down.extend(resolve(&database).await);

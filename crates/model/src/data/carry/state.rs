@@ -2,14 +2,15 @@
 //! restart, and the queries on it. The sibling module `transitions` changes it.
 //!
 //! Aegis keeps secrets in its *vault*, and normally forgets them when it exits. The host therefore
-//! *exports* them to a file before a stop, and *imports* them into the next process. Aegis writes the
-//! vault's files at each change even if it never reads them back, so their time shows when a secret
-//! changed.
+//! *exports* them to a file before a stop, and *imports* them into the next process.
 //!
-//! - The *holder* is the database process that has the secrets.
-//! - A *debt* is the work that a holder's exit leaves: an import, an inquiry, or both.
-//! - An *inquiry* finds out whether secrets that the export lacks were lost. Until it ends, the
-//!   carry is *in doubt*.
+//! Aegis also rewrites the vault's files at each change, although only some versions and settings read them
+//! back after a restart. The host uses the modification time of those files to detect a change.
+//!
+//! - The *holder* is the database process that has the secrets in its memory.
+//! - An *inquiry* is the host's check, after a holder's exit, of whether any secret that the export lacks
+//!   was lost. Until the inquiry ends, the `Carry` is *in doubt*.
+//! - A *debt* is what the host must still do after a holder's exit: an import, an inquiry, or both.
 //! - A *model* is a kind of data, such as `vault`.
 //! - The *ledger* is the host's durable record, from which losses are reported to the cluster.
 
@@ -30,9 +31,9 @@ pub enum Carry {
     Vacant(Contents),
     /// The holder has all the secrets, and no import is due.
     Held(Contents, Holder),
-    /// A holder has exited, and the next process may lack its secrets. There is usually no new holder
-    /// until the debt is settled. The next process becomes the holder earlier if the host exports that
-    /// process's own secrets, or has to postpone the import.
+    /// A holder has exited, and the next process may lack its secrets. The `Holder` is usually `None` until
+    /// the debt is settled. It names the next process already if the host has had to export secrets that
+    /// clients stored in that process, or to postpone the import.
     Owed(Contents, Debt, Option<Holder>),
 }
 
@@ -53,20 +54,21 @@ pub enum Debt {
 pub struct Contents {
     /// What the export file holds. Empty if there is none.
     pub(super) export: Export,
-    /// The holder had secrets that the export lacks, when the host last saw it.
+    /// When the host last saw the holder, the holder had secrets that the export lacks.
     pub(super) is_export_partial: bool,
-    /// The export was made as systemd stopped a holder, and is not imported yet.
+    /// The export was made while systemd stopped a holder, as at a reboot, and is not imported yet. A
+    /// client may set a secret again before that import, and the client's newer value then stays.
     pub(super) is_from_stop: bool,
-    /// The process into which an unfinished import has begun. Its secrets may come from that
-    /// import, and not from a client.
+    /// The process into which the host has begun an import, until that import finishes. Secrets that the
+    /// host finds in this process may come from the import, so they do not prove that a client has written.
     pub(super) import_target: Option<Run>,
     /// With its version and settings, this database reads its secrets back from its files after a
     /// restart.
     pub(super) keeps_secrets: bool,
     /// The models whose loss has not reached the ledger yet.
     pub(super) lost: BTreeSet<String>,
-    /// The export was complete, so the inquiry concerns only the changes after it. There may have been
-    /// none.
+    /// The open inquiry concerns only possible changes after a complete export. If it cannot rule out a
+    /// loss, the models are added to `outdated` instead of `lost`.
     pub(super) doubts_only_recent_changes: bool,
     /// The models that were exported, and may have lost only their changes since the export. As in
     /// `lost`, the loss has not reached the ledger yet.
@@ -80,15 +82,15 @@ pub struct Holder {
     pub(super) run: Run,
     /// When this process had last written its vault's files, or `None` if it had stored no secret.
     pub(super) written_unix_ms: Option<u64>,
-    /// The period in which clients were shut out, if any. While it lasts, no client can change a
-    /// secret.
+    /// The period in which the firewall shut clients out, if there was one at the last export or import. If
+    /// the same period still lasts, no client can have changed a secret since.
     pub(super) fence: Option<Fence>,
     /// If the database has no data directory, the models in which it was last seen to have records. Its
     /// exit loses those records too.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) volatile: BTreeSet<String>,
-    /// Whether clients were changing secrets, if the export was made as systemd stopped this
-    /// process.
+    /// Set if the export was made while systemd stopped this process. The process still serves for a moment
+    /// after such an export, so if clients were busy changing secrets, the export may lack a change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at_stop: Option<Activity>,
     /// This process has not received the export. It became the holder only because the host had to
@@ -188,8 +190,8 @@ impl Carry {
         lost.union(outdated).map(describe).collect()
     }
 
-    /// Returns the mode of the next export. An export that has not been imported holds the only
-    /// copy of its secrets, so it is merged and not replaced.
+    /// Returns whether the next export replaces the export file, or is merged into it. A file that has not
+    /// been imported holds the only copy of its secrets, so it must not be replaced.
     pub const fn export_mode(&self) -> ExportMode {
         match self.is_import_due() {
             true => ExportMode::Merge,
@@ -206,8 +208,9 @@ impl Carry {
         })
     }
 
-    /// Whether an export exists and has all of the holder's secrets: it was complete, and none has
-    /// changed since. `memory` is the host's latest observation of the process and of the vault's files.
+    /// Whether an export exists and has all of the holder's secrets: the export was complete, and no secret
+    /// has changed since. `memory` is the host's latest observation of the process and of the vault's
+    /// files.
     pub fn is_export_current(&self, memory: MemoryState) -> bool {
         self.export().secrets > 0
             && !self.contents().is_export_partial

@@ -18,17 +18,18 @@ use crate::plans::data_policy::DataPolicy;
 pub struct Consent {
     /// The models to accept, including those that were accepted already.
     pub models: BTreeSet<String>,
-    /// Whether the refused plan is an automatic rollback. The operator then typed no command to add the
-    /// option to, so the message tells them to run `aegis-updates rollback`.
+    /// Whether the refused plan is an automatic rollback. No operator has typed a command for such a plan,
+    /// so the message also names the command that takes the option: `aegis-updates rollback`.
     pub is_automatic: bool,
 }
 
 impl Consent {
-    /// Checks that `policy` accepts a loss in all of the models `at_stake`. Otherwise returns the
-    /// option that would accept it. Every refusal of a loss gets its `Consent` here.
+    /// Checks that `policy`, which holds the plan's `--accept-loss` values, accepts a loss in all of the
+    /// models `at_stake`. Otherwise returns the option that would accept the loss.
     ///
-    /// `in_other_files` are the models that `--accept-loss other-files` also covers, because a host
-    /// that does not know these models counts their files as `other-files`.
+    /// `in_other_files` are the models that `--accept-loss other-files` also covers. A host that does not
+    /// know a model reports that model's files as `other-files`, so an operator may have accepted the loss
+    /// under that name.
     pub fn check(
         policy: &DataPolicy,
         at_stake: &BTreeSet<String>,
