@@ -1,12 +1,13 @@
-//! Tracks which load balancers poll this host, and which readiness (in rotation or drained) each has
-//! seen. After the host drains its node, it waits for the balancers to stop sending clients. That wait
-//! can end early once every balancer has *acknowledged* the readiness, which means that it is known to
-//! act on it. There are three kinds of poll:
+//! Tracks which load balancers poll this host, and which readiness (in rotation or drained) each has seen.
+//!
+//! After the host drains its node, it waits for the balancers to stop sending clients. That wait can end
+//! early once every balancer has *acknowledged* the drain: the host knows that the balancer has received
+//! the new readiness and acts on it. There are three kinds of poll:
 //!
 //! | Poll | Acknowledges |
 //! |---|---|
 //! | An HAProxy *agent check* (a TCP query for the readiness) that sends the balancer's name | Yes |
-//! | An agent check without a name | No. It may come from a monitor, or from one of two balancers at one address |
+//! | An agent check without a name | No. The sender may be a monitor, or two balancers that share an address |
 //! | An HTTP request for `/ready` | No. Its sender may need several failed checks to react |
 //!
 //! A poll of the last two kinds is *anonymous*. While there is a recent one, some balancer's view
@@ -36,7 +37,7 @@ const TRACKED_MAX: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownBalancers {
     named: BTreeSet<(IpAddr, String)>,
-    /// There was a recent anonymous poll.
+    /// Whether there was a recent anonymous poll.
     has_unnamed: bool,
 }
 
@@ -44,7 +45,8 @@ pub(crate) struct KnownBalancers {
 #[derive(Debug)]
 pub(crate) struct Balancers {
     started_ms: u64,
-    /// The readiness and the time of each named balancer's last poll, by the balancer's address and name.
+    /// Each named balancer's last poll, by the balancer's address and name: the readiness that the host
+    /// sent (`ready`), and the time of the poll (`since_ms`).
     named: BTreeMap<(IpAddr, String), Acknowledgement>,
     /// The named balancers that polled the previous daemon and have not polled this one yet.
     expected: BTreeSet<(IpAddr, String)>,
@@ -52,10 +54,11 @@ pub(crate) struct Balancers {
     anonymous_poll_ms: Option<u64>,
     /// The time of the last agent check without a name.
     nameless_check_ms: Option<u64>,
-    /// The addresses whose nameless check followed another recent one, each with the time of its last
-    /// check.
+    /// The addresses that probably belong to balancers without a name, each with the time of its last agent
+    /// check. An address is added if its check follows another recent check without a name.
     nameless_checkers: BTreeMap<IpAddr, u64>,
-    /// The clients of `/ready`: when each last asked, and whether that was a repetition.
+    /// For each client of `/ready`: the time of its last request, and whether that request followed another
+    /// recent one from the same client.
     ready_clients: BTreeMap<IpAddr, (u64, bool)>,
     /// The time of the last poll of any kind.
     polled_ms: Option<u64>,
@@ -78,7 +81,8 @@ impl Balancers {
         }
     }
 
-    /// Awaits the previous daemon's balancers as if each had polled when this daemon started.
+    /// Takes over the balancers that the previous daemon knew. Nothing counts as acknowledged until each
+    /// named one has polled this daemon, or `POLL_TIMEOUT` has passed since this daemon started.
     pub(crate) fn resume(&mut self, known: KnownBalancers) {
         self.expected = known.named;
         self.polled_ms = Some(self.started_ms);
@@ -129,10 +133,12 @@ impl Balancers {
         }
     }
 
-    /// Records an agent check without a name, which normally counts as an anonymous poll.
+    /// Records an agent check without a name, which normally counts as an anonymous poll. If it follows
+    /// another recent check without a name, also adds `client` to `nameless_checkers`.
     ///
-    /// The exception is a single such check from the address of a named balancer. An HAProxy that has
-    /// stalled can abandon a check before it sends its name, and that is no sign of another balancer.
+    /// A single such check from the address of a named balancer does not count as anonymous. An HAProxy
+    /// that has stalled can abandon a check before it sends its name, so that check is no sign of another
+    /// balancer.
     pub(crate) fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
         let previous_ms = self.nameless_check_ms.replace(now_ms);
         let is_repeated = previous_ms.is_some_and(|at_ms| is_recent(at_ms, now_ms));
@@ -176,7 +182,8 @@ impl Balancers {
         self.has_hooks = true;
     }
 
-    /// Whether a balancer is known to take this node out of rotation for a drain.
+    /// Whether any balancer is known to stop sending clients when this node is drained, because a hook
+    /// tells it to or because it polls the readiness.
     pub(crate) fn any_follows_drains(&self, now_ms: u64) -> bool {
         self.has_hooks
             || !self.agent_check_addresses(now_ms).is_empty()

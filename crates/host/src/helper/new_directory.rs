@@ -1,8 +1,8 @@
 //! Checks that a database can safely start with a new data directory.
 //!
-//! An operator can give a directory to a database that has run only in memory, by editing its settings.
-//! This check runs before the restart that applies the edit. It runs in the root helper, because the
-//! daemon's sandbox may hide the path.
+//! If a database has run only in memory, an operator can add a data directory to its settings. This check
+//! runs before the restart that applies the new setting. The root helper performs it, because the daemon's
+//! sandbox may hide the path.
 
 use std::fs;
 

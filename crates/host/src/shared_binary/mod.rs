@@ -1,16 +1,18 @@
-//! Finds the nodes and processes on this host that use the same binary file (the *shared file*),
-//! and lets their daemons exchange reports about it.
+//! Finds the nodes and processes on this host that use the same binary file (the *shared file*), and lets
+//! their daemons tell each other which binary each node runs.
 //!
 //! Several nodes on one host can be configured to start from the shared file. To update them one at a
 //! time, a plan moves each node to a *private copy* of the binary.
 //!
-//! The shared file must hold the highest version that any of its nodes runs. The `node` crate's
-//! `shared_binary` chooses that version from the reports, and `executor::shared_binary` acts on the
-//! choice. `replace` writes the file, and `problem` explains to an operator why it could not be written.
+//! The operator's own configuration still names the shared file, so a start by hand may use it. To keep
+//! such a start from running an older binary on newer data, the daemons replace the shared file with the
+//! highest version that any of its nodes runs. The `node` crate's `shared_binary` chooses that version, and
+//! `executor::shared_binary` acts on the choice. The submodule `replace` writes the file, and `problem`
+//! explains to an operator why it could not be written.
 //!
-//! The daemons that share a file can belong to different clusters or lack a quorum, so they do not use
-//! the Raft log. Each writes its report (`Sharer`) to its own report file every second. All functions
-//! here block.
+//! The daemons that share a file can belong to different clusters or lack a quorum, so they do not use the
+//! Raft log. Instead, each writes a *report* of its node's binaries (`Sharer`) to its own report file every
+//! second, and reads the others' files. All functions here block.
 
 pub(crate) mod problem;
 pub(crate) mod replace;
@@ -93,8 +95,8 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
     let paths = departed.iter().map(|it| it.install_path.as_path());
     let paths: Vec<_> = paths.chain([shared]).map(resolve_install_path).collect();
     let describe = |pid| {
-        // `listens_elsewhere` returns a port of the process unless the process listens on the given one.
-        // Nothing listens on port 0, so this yields any port that the process has.
+        // `listens_elsewhere(pid, port)` returns `None` if the process listens on `port`, and otherwise one
+        // of the process's ports, if it has any. Nothing listens on port 0, so this call finds a port.
         let port = proc::listens_elsewhere(pid, 0)?;
         // A process can listen on several ports. If `port` matches no member, try each member's port.
         let listens_on = |node_port| proc::listens_elsewhere(pid, node_port).is_none();
@@ -108,12 +110,16 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
     pids.filter_map(describe).collect()
 }
 
-/// Returns a warning for a plan's preview. It names the databases that would get the new release
-/// without data checks if they restarted after a roll has replaced the shared file.
+/// Returns a warning for a plan's preview, or `None` if no database is at risk.
 ///
-/// It names the members under PM2, and the processes that belong to no member. PM2 keeps starting the
-/// shared file until the plan restarts the node. A member under systemd is safe, because the plan points
-/// its unit at the private copy, which takes effect at once.
+/// A roll replaces the shared file. A database that then restarts from that file gets the new release
+/// without data checks. The warning names the two kinds of database to which that can happen:
+///
+/// - A process that belongs to no cluster member.
+/// - A member under PM2, because PM2 keeps starting the shared file until the plan restarts that node.
+///
+/// A member under systemd is safe. The plan points its unit at the private copy, and systemd uses that path
+/// from the next start on.
 pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<HostCaution> {
     let name = |Server { pid, port, node }| match node {
         None => Some(format!("process {pid} on port {port}")),

@@ -31,8 +31,8 @@ pub struct Binaries {
     pub prepared: Option<Digest>,
     /// This host replaced the installed binary and has not started a process from it yet.
     pub swapped: bool,
-    /// A binary that was installed together with the restore of a database backup, while that restore
-    /// is incomplete. Starting the binary on partly restored data could corrupt the data.
+    /// The work's target, if the work also restores a database backup and that restore is not complete
+    /// yet. Starting the binary on partly restored data could corrupt the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "unrestored")]
     pub awaiting_restore: Option<Digest>,
@@ -52,12 +52,12 @@ pub struct Binaries {
 }
 
 impl Ledger {
-    /// Returns the binaries that may be started without the leader's permit, if they are installed. The
-    /// first entry is the binary that ran most recently.
+    /// Returns the binaries that the host may start without the leader's permit, if they are installed.
     ///
-    /// After a binary has run, its predecessor may be unable to read the data. Any other binary is
-    /// therefore listed only if it was chosen deliberately: it is the work's target, this host has
-    /// installed it, or an operator has accepted it.
+    /// If the host knows which binary ran last, that one comes first. It may have changed the data so that
+    /// an earlier binary cannot read it. A further binary from `known_binaries` is therefore listed only if
+    /// it was chosen deliberately: it is the work's target, this host has installed it, or an operator has
+    /// accepted it.
     pub fn startable_binaries(&self) -> Vec<Digest> {
         let mut known = self.known_binaries();
         if let Some(last_run) = self.expected.digest
@@ -73,8 +73,11 @@ impl Ledger {
         known
     }
 
-    /// Returns the binaries that have run here or that a plan has verified. It omits the rollback
-    /// target of an irreversible update, which could corrupt the migrated data.
+    /// Returns the binaries that the host trusts: the last good one, the work's target, the binary to which
+    /// an update would roll back, the one that ran before a rollback (`working_binary`), and one that an
+    /// operator accepted.
+    ///
+    /// It omits the rollback target of an irreversible update, which could corrupt the migrated data.
     fn known_binaries(&self) -> Vec<Digest> {
         let work = self.work.as_ref();
         let rollback_target = work.and_then(|work| match &work.intent.goal {
@@ -101,11 +104,11 @@ impl Ledger {
         known
     }
 
-    /// Returns the binaries that must not be pruned from this host.
+    /// Returns the binaries that the host must keep when it deletes old binaries from its disk.
     ///
-    /// These include the *staged* binary, which the host has downloaded for an update that has not
-    /// begun. Pruning removes the oldest files first, and a node can wait hours for its update. A
-    /// binary that an earlier plan had already downloaded would otherwise be removed during that wait.
+    /// These include the *staged* binary, which the host has downloaded for an update that has not begun.
+    /// The host deletes the oldest files first. If an earlier plan had already downloaded the staged
+    /// binary, its file is old, and could be deleted during the hours that a node may wait for its update.
     pub fn needed_binaries(&self) -> BTreeSet<Digest> {
         let staged = self.work.as_ref().and_then(|work| match &work.intent.goal {
             Goal::Stage { target, .. } => Some(target.digest),
@@ -170,11 +173,11 @@ fn is_irreversibly_replaced(work: &Work, probe: &HealthProbe) -> bool {
 }
 
 /// During an irreversible update, makes the `installed` binary the last good one at once, before it has
-/// been seen healthy. A binary that is neither the update's target nor its rollback target changes
-/// nothing.
+/// been seen healthy. Recovery and later rollbacks on this host return to the last good binary, so it must
+/// not remain the previous binary, which could corrupt the migrated data.
 ///
-/// Recovery and later rollbacks on this host return to the last good binary, and the previous
-/// one could corrupt the migrated data.
+/// `installed` is normally the update's target. If it is the update's rollback target, that binary becomes
+/// the last good one in the same way. Any other binary changes nothing.
 pub(super) fn record_irreversible_install(context: &mut StepContext, installed: Digest) {
     if let Some(Goal::Update {
         target,

@@ -12,8 +12,9 @@
 //! afterwards. `Compare` checks the record counts against those from before the stop. From `Protect`
 //! on, the node is *unverified*, and no path returns it to rotation before a `Compare` has passed.
 //!
-//! `data::procedure` implements the effects. The `Work` is the host's progress on its current intent.
-//! If that intent has no data policy, the effects are all skipped.
+//! `data::procedure` implements the effects. The `Work` is the host's progress on its current intent, and
+//! the *target* is the binary that it starts. If the intent has no data policy (the plan's options for the
+//! data checks), the effects are all skipped.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
@@ -64,18 +65,21 @@ pub enum DataEffect {
     Protect(DataTask),
     /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
-    /// Delivers the stored writes, and lets clients and peers reach the database again. It also
-    /// confirms that the ledger has the losses that `Compare` reported, and waits for the commands that
-    /// follow a start, such as `ExecStartPost=`. A `Permanent` failure means that one of those commands
-    /// failed.
+    /// Delivers the stored writes, and lets clients and peers reach the database again. It has two more
+    /// duties:
+    ///
+    /// - It tells the data checks that the ledger has recorded the losses that `Compare` reported, so that
+    ///   they stop reporting those losses.
+    /// - It waits for the commands that the process manager runs after a start, such as systemd's
+    ///   `ExecStartPost=`. A `Permanent` failure means that one of those commands failed.
     Replay,
 }
 
 /// The output of a successful data effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataOutcome {
-    /// The protections that are now in effect. Only `Protect` sets this, and the export of the secrets
-    /// before a reboot.
+    /// The protections that are now in effect. Two effects set this: `Protect`, and the effect that exports
+    /// the database's secrets before a reboot.
     pub protection: Protection,
     /// Findings for the operator.
     pub notes: Vec<NodeFinding>,
@@ -84,8 +88,8 @@ pub struct DataOutcome {
     pub lost: Vec<LostData>,
     /// What the operator should expect of the node next. Only the export before a reboot sets this.
     pub outlook: Option<Outlook>,
-    /// The host has *stepped aside*: a rollback failed to start the database behind the firewall rules
-    /// that shut clients out, so the host started it without them. Only `Replay` sets this.
+    /// The host has *stepped aside*: in a rollback, the database failed to start while firewall rules shut
+    /// clients out, so the host removed the rules and started it again. Only `Replay` sets this.
     pub has_stepped_aside: bool,
     /// A database process has exited, and nothing confirms that it saved its data first.
     pub has_unsaved_exit: bool,
@@ -95,16 +99,17 @@ impl DataOutcome {
     /// Converts the findings of a rehearsal, and marks those that an operator should review as a risk.
     /// The cluster decides whether the plan pauses for them.
     ///
-    /// `will_fail_requests` is false if other work on the machine may have slowed the rehearsal down.
+    /// The finding `RequestsWillFail` predicts that the restart will take longer than clients can wait.
+    /// Other load on the machine inflates that prediction, so the finding counts as a risk only if
+    /// `will_fail_requests` is set, which means that the prediction holds without that load.
     pub fn from_rehearsal(findings: &[Finding], will_fail_requests: bool) -> Self {
         // `ValuesNotCompared` means that the old binary failed in the rehearsal, on its own data.
         let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
         let mut outcome = Self::from_findings(findings);
         for (finding, note) in findings.iter().zip(&mut outcome.notes) {
             let risk = match finding {
-                // An empty list means that the old binary did not start on the files that the new
-                // release left. If it fails on its own data too, that is no evidence against the
-                // release.
+                // An empty list means that the old binary did not start on the files that the new release
+                // left. If the old binary also fails on its own data, the new release is not to blame.
                 Finding::RollbackWouldLose(losses) if losses.is_empty() && is_old_broken => {
                     continue;
                 }
@@ -180,8 +185,9 @@ pub struct Protection {
     pub stays_down: bool,
     /// Clients are shut out or replicated writes are stored, until a `Replay`.
     pub holds_writes: bool,
-    /// The last verified binary is rolled back to its own files. If it fails to start, the host may
-    /// try again without its firewall rules. See `fence`.
+    /// This restart is a rollback that starts the last verified binary on the files that it wrote itself.
+    /// If that start fails, neither the binary nor the data can be the cause, so the host may try again
+    /// without the firewall rules that shut clients out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_step_aside: bool,
 }
@@ -214,16 +220,17 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
     })
 }
 
-/// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
+/// Runs `Protect`, the last action before the binary is replaced. Returns `None` if it is done or not
+/// needed.
 pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let task = data_task(context, work).filter(|_| work.restart.protection.is_none())?;
     let effect = begin_protection(context, task);
     Some(context.run_for_work(effect))
 }
 
-/// Takes the node out of rotation, and returns the `Protect` effect. The ledger first records that a
-/// `Compare` and a `Replay` are due, so that clients are let in again even if the daemon crashes during
-/// the effect.
+/// Takes the node out of rotation, and returns the `Protect` effect, which shuts clients out. The ledger
+/// first records that a `Compare` and a `Replay` are due. If the daemon crashes during `Protect`, the next
+/// daemon therefore still runs both, and the `Replay` lets clients in again.
 pub(super) fn begin_protection(context: &mut StepContext, task: DataTask) -> Effect {
     context.set_ready(false);
     context.ledger.data.holds_writes = true;
@@ -251,8 +258,8 @@ pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option
     (has_attempts || (has_time && !could_serve)).then(|| context.retry_after(RETRY_PAUSE))
 }
 
-/// Keeps the node out of rotation until it is verified, because the database is about to be started
-/// outside a plan.
+/// Called before the host starts the database outside a plan. If the latest work has data checks, takes the
+/// node out of rotation until a `Compare` has passed. Otherwise does nothing.
 pub(super) fn expect_unplanned_start(context: &mut StepContext) {
     if context
         .work()
@@ -370,8 +377,9 @@ pub(super) fn data_effect_done(
         DataEffect::Protect(_) => {
             context.ledger.data.holds_writes = protection.holds_writes;
             context.ledger.data.is_unverified = protection.comparison_due;
-            // A host without a quorum also runs `Protect` when it recovers its database on its own
-            // (`ledger.recovery`). That protection does not belong to the work's restart.
+            // Store the protection in the work, unless this `Protect` ran for a recovery
+            // (`ledger.recovery`), in which the host restores an earlier binary without the leader. If the
+            // work is at a step of its own restart, the `Protect` is the work's even during a recovery.
             let is_planned = matches!(
                 context.ledger.step(),
                 Some(Step::BackingUp | Step::Restarting)
@@ -409,8 +417,8 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
     };
     let is_download = matches!(intent.goal, Goal::Stage { url: Some(_), .. });
     let is_rollback = match intent.goal {
-        // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
-        // restart.
+        // Staging without a URL uses a binary that the host already has. That is a rollback, unless the
+        // plan only restarts the current binary.
         Goal::Stage { .. } => !is_download && !intent.restart,
         _ => work.is_rollback(),
     };

@@ -1,12 +1,14 @@
 //! Restores an earlier database binary without instructions from the leader.
 //!
-//! A *recovery* is what a host does on its own for a failing database: it starts the installed binary, or
-//! restores another one. This module reports the outcome of both. Three modules decide on a restore, and
-//! choose its binary:
+//! A *recovery* is what a host does on its own for a failing database. It either starts the installed
+//! binary, or *restores* another binary: it installs that binary, and restarts the database with it. This
+//! module carries out the restores, and reports the outcome of either kind of recovery. Three other modules
+//! decide on a restore, and choose its binary:
 //!
 //! - `isolation`, if the host has no quorum, or a binary that was installed outside a plan is unhealthy.
 //! - `fallback`, if a rollback has failed after stopping the database.
-//! - `exit_rollback`, once a failed release has exited whose rollback was refused while it ran.
+//! - `exit_rollback`, if a release has failed its update and could not be rolled back, because a stop would
+//!   have lost data in its memory. The restore begins when that release's process exits.
 //!
 //! The data checks come first, and refuse a restore that would lose data. A restore then has four
 //! parts: copy the binary next to the install path (prepare), rename it into place (swap), stop the
@@ -59,8 +61,9 @@ impl Default for RestoreStage {
     }
 }
 
-/// Starts a restore of the binary `digest`. The recovery ends at once if `digest` is `None`, that binary is
-/// already installed, or returning to it would discard client writes.
+/// Starts a restore of the binary `digest`. There is nothing to restore if `digest` is `None`, if that
+/// binary is already installed, or if returning to it would discard client writes. The recovery then ends
+/// at once in the state `Restored`, which means that the host takes no further action.
 pub(super) fn begin_restore(
     context: &mut StepContext,
     probe: &HealthProbe,
@@ -130,7 +133,8 @@ fn abandon_restore(context: &mut StepContext, part: RestorePart, probe: &HealthP
             part: UndoPart::Prepare,
             digest: running,
         }),
-        // `Healed` keeps a brief relapse from starting another restore.
+        // The database has recovered. The state `Healed` records that, so that the host does not start
+        // another restore if the database briefly fails again.
         _ if probe.responds() => Some(IsolatedRecovery::Healed),
         _ => None,
     };
@@ -195,13 +199,14 @@ pub(super) fn handle_recovery_result(
         },
         Some(IsolatedRecovery::Undoing { part, digest }) => {
             let part = Part::from(part).following().into();
-            // If the undo fails, give up. Either the process has exited, so that there is nothing to
-            // reinstall, or `status` shows the operator that the installed and running binaries differ.
+            // If reinstalling the running binary fails, end the recovery. Either its process has exited,
+            // and there is no running binary left to copy, or the process still runs, and `status` shows
+            // the operator that the installed and running binaries differ.
             context.ledger.recovery = result
                 .is_ok()
                 .then_some(IsolatedRecovery::Undoing { part, digest });
         }
-        // The recovery has only started the installed binary.
+        // No restore is in progress, so the effect was a plain start of the installed binary.
         _ => {
             let outcome = match result {
                 Ok(_) => "started the installed binary".to_owned(),
@@ -212,7 +217,7 @@ pub(super) fn handle_recovery_result(
     }
 }
 
-/// Advances the restore after a successful effect. The start of the database ends it.
+/// Advances the restore after a successful effect. The restore ends once the database has been started.
 fn complete_restore_part(
     context: &mut StepContext,
     effect: &Effect,
@@ -278,7 +283,8 @@ fn end_restore(context: &mut StepContext, digest: Digest, outcome: &str) {
     report_outcome(context, Some(digest), outcome);
 }
 
-/// Names the binary that is being restored.
+/// Names the binary that is being restored, for a report. That is normally the last good binary. But if the
+/// binary that `exit_rollback` restored does not work, that module restores the failed release again.
 fn describe_binary(context: &StepContext) -> &'static str {
     if exit_rollback::is_reinstalling(context) {
         "the failed release"

@@ -1,18 +1,19 @@
-//! Builds, reads and writes the *export*: the file that carries the secrets in Aegis's vault, and
-//! the settings of its shield (its request filter), across a restart. The file is encrypted, and
-//! its content never appears in a log or an error.
+//! Builds, reads and writes the *export*: the file that carries the secrets in Aegis's vault, and the
+//! settings of its shield (its request filter), across a restart. The host writes the export before a stop,
+//! and *imports* it into the next process. The file is encrypted, and its content never appears in a log or
+//! an error.
 //!
-//! - `Carried` is the file's content. `Carry` is the separate record of how much was exported, and
-//!   whether the import into the next process is still due.
-//! - A value named `left` lists what the vault holds and an export cannot read. That includes the vault's
-//!   transit keys (encryption keys that never leave it), and every secret while the vault is sealed
-//!   (locked until an operator enters its passphrase).
-//! - `ExportMode::Replace` overwrites the earlier export. `Merge` adds to it, because it has not been
-//!   imported yet. `Probe` only finds out what could be exported.
+//! - `Carried` is the file's content. `Carry` is a separate record of how much was exported, and of whether
+//!   the import is still due.
+//! - A value named `left` lists the data that the host could not export, and that a stop would lose. That
+//!   includes the vault's transit keys (encryption keys that never leave it), and every secret while the
+//!   vault is sealed (locked until an operator enters its passphrase).
+//! - `ExportMode::Replace` overwrites the earlier export. `Merge` adds to it, and is used while the earlier
+//!   export still awaits its import. `Probe` only finds out what could be exported.
 //!
-//! If an application sets a secret before its import, the new value wins. If the export was made when
-//! systemd stopped the database, as at a reboot, `REPLACED_FILE` keeps the exported value for an
-//! operator.
+//! After a stop outside a plan, such as a reboot, clients can reach the new process before the import. An
+//! application may then give a secret a new value. The import keeps that new value, and saves the exported
+//! one in `REPLACED_FILE`, where an operator can read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -39,13 +40,14 @@ const READ_SCRIPT: &str = "/usr/share/doc/aegis-updates/docs/runbooks/read_expor
 pub(crate) struct Carried {
     pub secrets: Secrets,
     pub shield: Shield,
-    /// The values that a merge has replaced before they were imported.
+    /// The exported values that a merge overwrote with the vault's newer values, before they could be
+    /// imported.
     #[serde(default)]
     pub replaced: Secrets,
 }
 
-/// The content of `REPLACED_FILE`: the earlier values of the secrets that an application has set before
-/// their import. These values are never imported, so they cannot overwrite a newer secret.
+/// The content of `REPLACED_FILE`: the exported values of the secrets that an application set again before
+/// the import. The host never imports this file, so it cannot overwrite a newer secret.
 #[derive(Default, Serialize, Deserialize)]
 struct Replaced {
     secrets: BTreeMap<String, BTreeSet<String>>,
@@ -118,12 +120,12 @@ impl Carried {
         }
     }
 
-    /// Takes the result of reading the `earlier` export. If its encryption key is lost and the export is
-    /// no longer needed, returns an empty export instead of the error, so that a new export can replace
-    /// it.
+    /// Passes on `earlier`, the result of reading the existing export, with one exception. If that export's
+    /// encryption key is lost and the export is no longer needed, returns an empty export instead of the
+    /// error, so that a new export can replace the file.
     ///
-    /// The earlier export is still needed if it has secrets, and either their import is still due or the
-    /// vault refuses to return its secrets. `left` is from `read_vault`.
+    /// The export is still needed if it has secrets that the vault cannot supply: either their import is
+    /// still due, or the vault refuses to return its secrets, as `left` shows.
     pub(super) fn or_obsolete(
         earlier: Result<Self, DataError>,
         carry: &Carry,
@@ -207,9 +209,11 @@ fn is_unread(left: &[Loss]) -> bool {
         .any(|it| matches!(it.amount, Amount::NotServed { .. }))
 }
 
-/// Returns the summary for an earlier export that is still needed and cannot be decrypted, and therefore
-/// stays unchanged. The summary lists its secrets in `left`. A restart then needs the operator's consent
-/// to their loss, and the new release is not blamed when their import fails.
+/// Returns the result of an export that could not be renewed, because the existing file is still needed and
+/// cannot be decrypted. The file stays unchanged.
+///
+/// The import of that file will fail, so the result lists its secrets in `left`. The operator must then
+/// accept their loss before a restart, and the failed import does not count against the new release.
 pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> Exported {
     let total = carry.export().secrets;
     Exported {
@@ -222,8 +226,8 @@ pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> 
     }
 }
 
-/// Describes what an export would hold, for `ExportMode::Probe`. `read_vault` has read at most one
-/// secret, so the number comes from the vault's status. It is only shown to the operator.
+/// Describes what an export would hold, for `ExportMode::Probe`. In that mode `read_vault` reads at most
+/// one secret, so the number of secrets comes from the vault's status. That number is only for display.
 pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) -> Exported {
     let mut export = Export::default();
     if !secrets.0.is_empty() {
@@ -237,7 +241,8 @@ pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) 
     }
 }
 
-/// Saves exported values that newer ones have replaced, so that an operator can still read them.
+/// Adds to `REPLACED_FILE` the exported values that newer ones have replaced, so that an operator can
+/// still read them. `values` holds those that a merge overwrote, and those that the import skipped.
 pub(super) async fn keep_replaced(
     helper: &Helper,
     key: &ExportKey,
@@ -252,7 +257,8 @@ pub(super) async fn keep_replaced(
     run_blocking(move || add_replaced(&path, &key, values)).await
 }
 
-/// Adds names and their values to the file of replaced secrets. Blocking.
+/// Adds names and their values to the file of replaced secrets. If the existing file cannot be parsed or
+/// decrypted, its text is kept in `Replaced::unparsed`. Blocking.
 pub(crate) fn add_replaced(
     path: &Path,
     key: &ExportKey,
@@ -290,13 +296,13 @@ pub(super) fn lost_key_problem(helper: &Helper, why: &DataError) -> Option<Strin
     ))
 }
 
-/// Interprets the error from reading the shield. `had_settings` is true if the earlier export has shield
-/// settings.
+/// Decides what an export does after it has failed to read the shield's settings. `Ok(Some(reason))` means
+/// that the export continues, and tells the operator why it lacks the current settings.
 ///
-/// - If the server has no shield API (`NotCountable`), returns a reason to report only if it
-///   `had_settings`.
-/// - If the error is temporary, fails, so that the export is retried.
-/// - Otherwise returns the error as the reason to report.
+/// - If the server has no shield API (`NotCountable`), the export continues. There is a reason to report
+///   only if the earlier export has shield settings (`had_settings`).
+/// - If the error is temporary, this function fails, so that the export is retried.
+/// - After any other error, the export continues with that error as the reason.
 fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError>, DataError> {
     match why {
         DataError::NotCountable => {

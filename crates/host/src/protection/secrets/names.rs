@@ -2,9 +2,11 @@
 //! a restart has lost.
 //!
 //! Aegis forgets its secrets when it exits. The daemon exports them before a planned stop, but after a
-//! crash there may be no export to restore them from. The names then tell an operator which secrets to
-//! enter again. No value is stored here. Only the daemon's user can read the names, and they never reach
-//! the cluster.
+//! crash there may be no export to restore them from. The stored names then tell an operator which secrets
+//! to enter again.
+//!
+//! The file holds only the names, and no secret's value. Only the daemon's user can read it, and the daemon
+//! never sends the names to the cluster.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,7 +28,8 @@ const FILE: &str = "secret-names.json";
 pub(crate) struct Names {
     /// The names that the vault last listed.
     held: BTreeSet<String>,
-    /// The names that the vault held before a reported loss, and has not listed since.
+    /// The names that the vault held before the data checks found secrets missing, and that it has not
+    /// listed since.
     lost: BTreeSet<String>,
 }
 
@@ -95,7 +98,8 @@ pub async fn describe_lost(helper: &Helper) -> Option<String> {
     })
 }
 
-/// Records the names that the vault lists, unless secrets may not be written to this host's disk.
+/// Asks the vault for the names of its secrets, and stores them. Does nothing if the host's configuration
+/// forbids exporting secrets to its disk (`carries_secrets` is false).
 pub(super) async fn record_held(site: &Site) -> Result<(), DataError> {
     if !site.carries_secrets {
         return Ok(());
@@ -104,8 +108,10 @@ pub(super) async fn record_held(site: &Site) -> Result<(), DataError> {
     update(&site.helper, |it| it.record_listing(held)).await
 }
 
-/// Marks all names as lost after a loss of secrets, and then clears the mark of each name that the vault
-/// still lists. The names only improve a report, so this returns no error.
+/// Records which secrets are gone, after the data checks have found that the vault has lost some. It marks
+/// every stored name as lost, and then clears the mark of each name that the vault still lists.
+///
+/// The names only add detail to the report of the loss, so a failure here is not returned.
 pub(in crate::protection) async fn record_lost(site: &Site) {
     if let Err(why) = update(&site.helper, Names::record_loss).await {
         tracing::warn!(%why, "cannot record the names of the lost secrets");

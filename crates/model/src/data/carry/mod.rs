@@ -56,17 +56,20 @@ impl Run {
     }
 }
 
-/// What a host can tell about the database's secrets without a login. Aegis writes its vault to a
-/// file at each change, even if it never reads that file back, so the file's time shows which
-/// process had secrets.
+/// What a host can tell about the database's secrets without a login.
+///
+/// Aegis writes its vault to a file at each change, although it may never load that file again. Comparing
+/// the file's modification time with a process's start time therefore shows whether that process has stored
+/// secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryState {
     /// The running process, if there is one.
     pub run: Option<Run>,
     /// When the vault's file was last written, by any process. `None` if the file holds no secrets.
     pub written_unix_ms: Option<u64>,
-    /// When the vault's file was written without any secret. `None` if the file has secrets, is missing
-    /// or is cut off, or if it was written before the daemon started.
+    /// When the vault's file was written without any secret. `None` if the file has secrets, is missing or
+    /// is cut off. Also `None` if it was written before the daemon started, because the daemon then cannot
+    /// know which process emptied it.
     pub emptied_unix_ms: Option<u64>,
 }
 
@@ -77,8 +80,8 @@ pub enum ExportMode {
     Probe,
     /// Overwrites the existing export.
     Replace,
-    /// Adds to the existing export. This is used while that export has not been imported, because it then
-    /// holds secrets that the running process lacks.
+    /// Adds to the existing export. The host uses this mode until it has imported that export, because
+    /// until then the export holds secrets that the running process lacks.
     Merge,
 }
 
@@ -111,8 +114,8 @@ pub struct Exported {
     pub left: Vec<Loss>,
     /// Why the process's current shield settings are not in the export.
     pub settings_refusal: Option<DataError>,
-    /// The kinds of data that a merge found to be incomplete in the earlier export, for example
-    /// because its file was damaged. That export had not been imported, so they are lost.
+    /// The kinds of data that have already been lost. A merge found records of them missing from the
+    /// earlier export, for example because its file was damaged, and that export was their only copy.
     pub lost: BTreeSet<String>,
 }
 
@@ -132,8 +135,8 @@ impl MemoryState {
             .filter(|at_ms| *at_ms >= run.started_unix_ms)
     }
 
-    /// Whether the vault's last secret was deleted between `unix_ms` and the start of the running
-    /// process, and therefore by an earlier process.
+    /// Whether a process before the running one deleted the vault's last secret, at or after `unix_ms`. If
+    /// no process is running, any such deletion since `unix_ms` counts.
     fn was_emptied_since(&self, unix_ms: u64) -> bool {
         let next_start_ms = self.run.map_or(u64::MAX, |it| it.started_unix_ms);
         let period = unix_ms..next_start_ms;

@@ -1,8 +1,11 @@
-//! Compares listings of the database's files whose format the host does not know, and classifies
-//! their paths by name.
+//! Compares listings of the *other files*: the files in the data directory whose format the host does not
+//! know. It also guesses from a path whether the file is a text log or a write-ahead log.
 //!
-//! The data checks use this to see whether a binary has emptied such a file, or has written content
-//! that a rollback would lose. Digits in names are ignored, because a database renumbers its
+//! The host cannot count the records in these files. The data checks therefore compare two listings, to see
+//! whether a binary has emptied a file, or has written content that a rollback would lose. A listing
+//! (`OtherFiles`) maps each path to a summary of the file's content.
+//!
+//! When a file is matched with one of another name, digits are ignored, because a database renumbers its
 //! segments and logs. An *entry* is the first component of a path in the data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +21,8 @@ pub fn filled(files: &OtherFiles) -> impl Iterator<Item = (&String, &OtherFile)>
     files.iter().filter(|(_, file)| !file.content.is_empty())
 }
 
-/// Returns the files with new content. Content is new unless an `earlier` listing has it under the same
-/// path, ignoring digits. It is compared by its `Measure`, a summary of the file's data.
+/// Returns the paths in `files` that have new content. A file's content is not new if an `earlier` listing
+/// has a file with the same path, ignoring digits, and the same summary of its data (`Measure`).
 pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'a str> {
     let identity =
         |(path, file): (&String, &OtherFile)| (without_digits(path), file.content.measure);
@@ -35,7 +38,8 @@ pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'
 /// in two cases:
 ///
 /// - It still exists, and has not shrunk too much to hold its data (`collapses_to`).
-/// - It is gone, but a new file of the same `family` is large enough to hold its data.
+/// - It is gone, but a new file of the same `family` (the same path, apart from digits and extensions) is
+///   large enough to hold its data.
 pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a str> {
     let mut new_files_by_family = BTreeMap::<_, Vec<_>>::new();
     for (path, file) in filled(after).filter(|(path, _)| !before.contains_key(*path)) {

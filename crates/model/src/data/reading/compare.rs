@@ -4,9 +4,9 @@
 //! kind of data such as `sql`, and then by *item*, such as a table. The count of an *approximate* model
 //! can fall without a loss, because its records expire or reach the disk late.
 //!
-//! For some models, the host also checks the counts against the data files. A file is *unread* if the
-//! binary got no record from it. `unread_files` has an entry, possibly empty, for each model that was
-//! checked in this way.
+//! For some models, the host also compares the counts with the data files, to find files that the binary
+//! ignores. A file is *unread* if the binary loaded no record from it. `Reading::unread_files` has an
+//! entry, possibly empty, for each model whose files were compared in this way.
 //!
 //! Every method that returns losses is called on the earlier reading: `before.losses(after)`.
 
@@ -44,7 +44,8 @@ impl Reading {
         let mut items = Vec::new();
         for (name, &count) in before {
             let remaining = later.count(model, name).unwrap_or(0);
-            // An item of an approximate model may lose up to half of its records.
+            // The count of an approximate model can fall without a loss, so only a fall by more than half
+            // counts.
             let tolerated = if is_approximate { count / 2 } else { 0 };
             if count.saturating_sub(remaining) > tolerated {
                 missing += count - remaining;
@@ -52,7 +53,7 @@ impl Reading {
             }
         }
         // Records with a time to live (TTL) are counted apart from the items. They count as lost only if
-        // all of them have vanished too early, and are then reported under the name `EXPIRING_ITEM`.
+        // all are gone and expiry cannot explain that. They are then reported as the item `EXPIRING_ITEM`.
         if let Some(dropped) = self.dropped_expiring(model, later) {
             missing += dropped;
             total += dropped;
@@ -67,12 +68,12 @@ impl Reading {
         (missing > 0).then(|| Loss::new(model, amount))
     }
 
-    /// Returns only the losses in `later` that clients cannot have caused. A lower count alone proves
-    /// nothing, because clients delete records. Two cases remain:
+    /// Returns the losses in `later` that point to damage, and not to deletions by clients. A lower count
+    /// alone proves nothing, because clients delete records. Only two cases count:
     ///
     /// - A file has become unread.
-    /// - A model has lost all of its records, and its files were not checked, so nothing shows that
-    ///   clients emptied it. Approximate models are exempt.
+    /// - A model has lost all of its records, and the host has not compared its files with its counts. Only
+    ///   that comparison could show that clients emptied the model. Approximate models are exempt.
     pub fn damaged_by(&self, later: &Self) -> Vec<Loss> {
         let has_vanished = |Loss { model, .. }: &Loss| {
             // If the files were compared with the counts, `unread_by` judges the model instead.

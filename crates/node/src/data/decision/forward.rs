@@ -4,15 +4,20 @@
 //! The evidence comes from a *trial*, which runs the *target* (the binary to start) on a scratch copy of
 //! the data. The host decides twice: in the *rehearsal* while the node serves, and after the drain.
 //!
-//! A *conversion* exports a *model* (a kind of data) in a form that an older binary reads. A downgrade
-//! may need one. A restart may also *undo* one: if a rollback converted data and then failed its checks,
-//! the host restores the unconverted files before the next start. The target may then need a new
-//! conversion.
+//! A *conversion* rewrites a *model* (a kind of data) in a form that an older binary reads. A start may
+//! need one in two cases:
 //!
-//! | Case, in order | Trial | Losses |
+//! - The start is a downgrade.
+//! - An earlier attempt at this restart converted data, and then failed its checks. The host restores the
+//!   unconverted files before the next start, which *undoes* that conversion. The target may be unable to
+//!   read those files without a new conversion.
+//!
+//! `propose` takes the first of these cases that applies:
+//!
+//! | Case | Runs a trial | Losses |
 //! |---|---|---|
-//! | `--skip-rehearsal`, unless a conversion is undone without consent | No | Those of earlier attempts |
-//! | After the drain, if the rehearsal's result still applies | No | None |
+//! | `--skip-rehearsal` is set, with consent for any undone conversion | No | What earlier attempts lost |
+//! | The node is drained, and the rehearsal's result still applies | No | None |
 //! | Otherwise | Yes | What the target cannot read, and what is not saved to disk |
 
 use aegis_updates_model::data::{Consent, Loss, Objection, Start, does_not_start, merge};
@@ -34,9 +39,10 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     }
     match (evidence::gather(facts), missing_consent) {
         (Ok(evidence), _) => after_trial(facts, evidence, known_losses),
-        // The trial could not run. `NotRehearsed` would advise `--skip-rehearsal`, which would be refused
-        // without the missing consent, so return a refusal that names both options. If another trial has
-        // already suggested a loss, the operator must not be advised to skip the rehearsal.
+        // The trial could not run. The usual refusal, `NotRehearsed`, advises `--skip-rehearsal`, but here
+        // that option also needs `--accept-loss`. Return a refusal that advises both options. The exception
+        // is if another trial has already suggested a loss (`has_seen_shortfall`): skipping the rehearsal
+        // is then bad advice, so the next arm passes the original refusal on.
         (Err(Stop::Objection(Objection::NotRehearsed(why))), Some(consent))
             if !facts.has_seen_shortfall() =>
         {
@@ -104,9 +110,9 @@ fn consent_to_drop_conversion(facts: &Facts) -> Option<Consent> {
     .err()
 }
 
-/// If the rehearsal retries a target that has lost data on this node, returns that loss. The rehearsal
-/// assumes that the target would lose the same again, whatever a trial shows. `Fenced` means that clients
-/// have been shut out since before that failed attempt.
+/// Returns the records that the target lost in the last attempt at this restart, if this is a rehearsal of
+/// the same target and clients have been shut out since before that attempt (`Fenced`). The rehearsal
+/// assumes that the target would lose those records again, whatever a trial shows.
 fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     match &facts.situation {
         Situation::Fenced { lost_by_target, .. } if facts.is_rehearsal() => lost_by_target.clone(),
@@ -114,9 +120,12 @@ fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     }
 }
 
-/// Whether the target was rehearsed, and the stop would lose no records from memory without consent.
-/// `survivors` are the models in memory that the target kept in the rehearsal. If another such model has
-/// records now, a new trial must show whether the target keeps them.
+/// Whether the target was rehearsed, and that rehearsal covers the data that the database now holds only in
+/// memory.
+///
+/// A stop loses such data, except for the models that the target still had in the rehearsal (`survivors`).
+/// If any other model would now lose records without the operator's consent, this returns false, so that a
+/// new trial shows whether the target keeps them.
 fn is_rehearsed(facts: &Facts) -> bool {
     let Some(survivors) = facts.survivors() else {
         return false;

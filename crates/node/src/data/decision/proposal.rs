@@ -27,8 +27,8 @@ pub(crate) fn keep_files(losses: Vec<Loss>) -> Proposal {
     Proposal { losses, start }
 }
 
-/// Returns a loss for each of `models`, which a restore would return to their state in a saved copy. Each
-/// loss states that the model has changed since the copy, but has no record counts.
+/// Returns the losses from restoring `models` from a saved copy of the data, which discards their changes
+/// since that copy. Each loss states only that the model has changed, and has no record counts.
 pub(crate) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     let changes = Amount::Changes {
         now: None,
@@ -38,11 +38,13 @@ pub(crate) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     Loss::of_each(models, &changes)
 }
 
-/// Returns the *survivors*: the models that are presumed lost at a restart, but that the target keeps.
+/// Returns the *survivors*: the models that were expected to be lost at a restart, but that the target
+/// keeps.
 ///
-/// The models in `Layout::in_memory` are presumed to exist only in the live process. `target` holds the
-/// counts from a test run of the target on a scratch copy of the files. A model survives if the target
-/// found its records there, or if it is sealed in both processes.
+/// The host assumes that the models in `Layout::in_memory` exist only in the memory of the live process. A
+/// test run of the target on a scratch copy of the files can disprove that, and the parameter `target`
+/// holds the counts from that run. A model survives if the target loaded its records from the files, or if
+/// the model is locked in both processes (`stays_sealed`).
 pub(crate) fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
     let live = facts.counted();
     let mut models = facts.layout.in_memory.clone();

@@ -16,8 +16,9 @@ use aegis_updates_model::data::{Amount, Loss, Reading};
 use super::facts::{Facts, Live, Stage};
 use super::situation::Situation;
 
-/// Returns the models in files that the target of a rollback is not known to read. Either the target failed
-/// to read them in the rehearsal, or they have changed since in a way that `is_still_readable` rejects.
+/// Returns the models that the target of a rollback is not known to read, among those that are stored on
+/// disk. Either the target failed to read such a model in the rehearsal, or the model has changed since in
+/// a way that `is_still_readable` rejects.
 ///
 /// Returns `None` if the rehearsal cannot be relied on at all, or if the node is not drained yet.
 pub(crate) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
@@ -26,9 +27,12 @@ pub(crate) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
     };
     let rehearsed = readable.as_deref()?;
     let live = facts.counted()?;
-    // A binary whose data is not verified yet may have lost records, which only a new trial finds. And if
-    // the files' encodings (such as plain or compressed) are unknown, a change since the rehearsal would go
-    // unnoticed.
+    // The rehearsal also cannot be relied on in these two cases:
+    //
+    // - A binary has run on the files, and its data has not passed the checks yet. That binary may have
+    //   lost records, which only a new trial finds.
+    // - The files' encodings (such as plain or compressed) are unknown, so a change of encoding since the
+    //   rehearsal would go unnoticed.
     if facts.situation != Situation::Verified || live.encodings.is_empty() {
         return None;
     }
@@ -42,8 +46,8 @@ pub(crate) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
 /// Whether the target's reading in the rehearsal, `rehearsed`, shows that it can read what the model
 /// holds now.
 fn is_still_readable(facts: &Facts, model: &str, live: &Reading, rehearsed: &Reading) -> bool {
-    // `in_other_files` lists the models that later database versions added, so an old target may not have
-    // the model at all. The rollback is then safe only if the model is empty.
+    // Despite its name, `in_other_files` is a set of models: those that later database versions added. If
+    // the older target does not have such a model, the rollback is safe only while that model is empty.
     if facts.layout.in_other_files.contains(model) && rehearsed.lacks(model) {
         return live.total(model) == Some(0);
     }
@@ -63,8 +67,8 @@ fn is_still_readable(facts: &Facts, model: &str, live: &Reading, rehearsed: &Rea
 /// Returns what a stop loses in the models that the database holds only in memory. The models in
 /// `survivors` are exempt, because the target still had their records after its start in a trial.
 pub(crate) fn lost_with_process(facts: &Facts, survivors: &BTreeSet<String>) -> Vec<Loss> {
-    // If the host exports these models to import them into the next process, only the records that the
-    // export leaves out are at risk.
+    // The host may export these models before the stop, and import them into the next process. In that case
+    // `left_by_export` is set, and lists the only records at risk: those that the export leaves out.
     if let Some(not_exported) = &facts.left_by_export {
         let mut losses = not_exported.clone();
         losses.retain(|loss| !survivors.contains(&loss.model));

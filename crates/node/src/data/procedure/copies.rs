@@ -7,18 +7,18 @@
 //! | Periodically | `expire_copies` | Copies that have aged for seven days |
 //! | The disk has no room for a new copy | `check_room` | Spare copies |
 //!
-//! A copy ages only after its plan has ended. The host's stored `records` put each copy in one of three
-//! classes:
+//! A copy ages only after its plan has ended. The state of the data checks, which the host stores on disk
+//! (`records` in the code), puts each copy in one of three classes:
 //!
-//! - A *held* copy never expires. It has records that were reported lost, or is the whole copy that a
-//!   rollback would restore.
-//! - A *protected* copy stays until it expires. It precedes the latest update or a crash, or a restore
-//!   has used or made it.
+//! - A *held* copy never expires. It preserves data that the database has lost, or it is the whole copy
+//!   (see below) that a rollback would restore.
+//! - A *protected* copy stays until it expires. Examples are the copy from before the latest update or
+//!   before a crash, the source of a restore, and a copy of the files that a restore replaced.
 //! - Any other copy is *spare*.
 //!
-//! A *whole copy* (`CopyKind::WholeDirectory`) is one that `roll --back-up-data` has made. It needs extra
-//! care: a rollback to its binary restores all of it and discards the later writes, so an outdated one
-//! must not remain.
+//! A *whole copy* (`CopyKind::WholeDirectory`) is one that `roll --back-up-data` has made. A rollback to
+//! the binary that wrote it restores the entire directory, and discards all later writes. An outdated whole
+//! copy must therefore be deleted before a rollback can pick it.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, DataError, Retained, newest};
@@ -42,9 +42,9 @@ pub async fn whole_copy_of(
     Ok(newest(&host.copies().await?, CopyKind::WholeDirectory, binary).cloned())
 }
 
-/// Deletes the whole copies that no rollback can use while the binary `good` is running. That includes
-/// the whole copy of `good` itself: the current data is valid for that binary, and a restore would
-/// discard newer writes.
+/// Deletes the whole copies that no rollback can use, now that the running binary `good` has been found
+/// healthy. That includes the whole copy that `good` itself wrote: `good` can read the current data, so
+/// restoring that copy would only discard newer writes.
 pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Result<(), DataError> {
     let mut copies = host.copies().await?;
     copies.retain(|copy| copy.kind == CopyKind::WholeDirectory);
@@ -54,8 +54,9 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
         is_irreversible: false,
     };
     for copy in expiry::unusable(&copies, reachable, &Retained::new()) {
-        // Check again before each deletion. A restart may need the copy, an interrupted restore may have
-        // left mixed files that it repairs, or `good` may have stopped.
+        // Check again before each deletion, and keep the copy in three cases: a restart needs it, an
+        // interrupted restore has left a mix of old and new files that the copy may have to repair, or
+        // `good` is no longer running.
         let records = host.load().await?;
         let is_needed = records.needs(&copy) || records.is_half_restored();
         if !is_needed && host.observe_process().await? == Process::Running(good) {
@@ -125,9 +126,9 @@ impl<H: DataHost> Step<'_, H> {
         if reachable.is_irreversible {
             self.records.record_update_copy(None);
         }
-        // If the binary or all of the data has changed, a rollback now needs another whole copy. After an
-        // update, only the whole copy of the rollback target is held. After a rollback, the next target
-        // is unknown (`None`), so all whole copies are held.
+        // If the restart has changed the binary or restored a whole copy, choose again which whole copies
+        // to hold. After an update, hold only that of the binary to which a rollback would return. After a
+        // rollback, that binary is unknown (`None`), so hold them all.
         if running != restart.origin().binary || restart.restores_backup() {
             let target = task.rollback_target.filter(|_| restart.is_update(running));
             self.records.record_rollback_target(&copies, target);
@@ -151,8 +152,9 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// At the end of a plan, deletes the copy that `expire` has kept only in case the new process
-    /// crashed. The copy stays if the process did crash, or if the copy holds lost records.
+    /// Deletes the latest restart's copy, `id`, at the end of its plan. No rollback can use that copy, and
+    /// `expire` kept it only in case the new process crashed during the plan. The copy stays if the process
+    /// did crash, or if the copy preserves lost data.
     pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), DataError> {
         let mut copies = self.host.copies().await?;
         if !self.records.retained().contains_key(id) {
@@ -162,9 +164,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(())
     }
 
-    /// Deletes a copy that no rollback can use, and removes it from `copies`. It stays if it is
-    /// protected. The latest restart's copy also stays until the plan ends, because a crash of the
-    /// new process could still damage the live files.
+    /// Deletes a copy that no rollback can use, and removes it from `copies`. There are two exceptions. A
+    /// protected copy stays. The latest restart's copy is marked to stay until the plan ends
+    /// (`keep_while_watching`), because a crash of the new process could still damage the live files.
     async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), DataError> {
         // Neither exception applies to a whole copy, because a rollback would restore it although it is
         // outdated.
@@ -180,12 +182,13 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Adds `elapsed_ms` to the age of the copies. Then deletes those that have expired, and the spare ones
-/// if no further copy would fit. Deletes nothing during a restart, or if `are_needed` is set because a
-/// plan is open or the node is unhealthy.
+/// Adds `elapsed_ms` to the age of the copies. Then deletes those that have expired, and the spare ones if
+/// no further copy would fit. Deletes nothing during a restart, or if `are_needed` is set. The caller sets
+/// it while a plan is open or the node is unhealthy.
 ///
-/// The records keep their entries for copies that the host no longer lists. The list is also empty while
-/// the data's file system is not mounted, and the copies would then lose their protection.
+/// Unlike `expire_unusable`, this does not remove the entries in `records` for copies that seem to be gone.
+/// Every copy seems to be gone while the data's file system is not mounted, and removing the entries then
+/// would make held and protected copies spare.
 pub async fn expire_copies(
     host: &mut impl DataHost,
     elapsed_ms: u64,

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | Target | The binary to start |
 //! | Writer | The binary that wrote the current files |
-//! | `self.records` | The state of the data checks, which the host stores on disk |
+//! | `self.records` | The state of the data checks, which the host stores on disk. It holds no database records |
 //! | Consent | An operator's acceptance of a loss, given with `--accept-loss` |
 //! | Trial | A run of binaries on a scratch copy of the data |
 //! | Fence | An unbroken period in which clients are shut out. It proves that no client has written |
@@ -71,8 +71,8 @@ impl<H: DataHost> Step<'_, H> {
         let mut facts = self.observe(task, process, Sampling::Once).await?;
         facts.stage = Stage::Rehearsal;
         facts.moves_clients = self.host.moves_clients().await;
-        // A rehearsal writes no export. This call only finds out which data in memory, such as the
-        // secrets, the real restart could export and import again.
+        // Find out which data in memory, such as the secrets, the real restart could export and import
+        // again. In a rehearsal, this call writes no export.
         let (carried, facts) = self.export_memory(facts).await?;
         let mut findings = remarks(&facts);
         findings.extend(carried);
@@ -86,8 +86,9 @@ impl<H: DataHost> Step<'_, H> {
         if !task.policy.rehearse_only {
             self.check_room_for(&facts).await?;
         }
-        // Without a write store, the restart needs consent to miss replicated writes. That refusal is
-        // held back until `decide` has run, so that one message asks for all the missing consent.
+        // Without a write store, the node misses its peers' writes during the restart, which needs consent.
+        // If that consent is missing, delay the refusal until `decide` has run, so that one message asks
+        // for all the missing consent.
         let write_refusal = match self.host.check_write_store().await {
             Ok(()) => None,
             Err(why) => self.without_write_store(&facts, why).err(),
@@ -97,8 +98,9 @@ impl<H: DataHost> Step<'_, H> {
         let verified_alone = Trial::new(&facts.files(), &[verified_binary]);
         // `answer` runs `decide` repeatedly, and gathers each fact that it asks for, such as a trial.
         let (mut start, facts) = match (answer(self.host, facts, decide).await, write_refusal) {
-            // A trial could not count its records, and this database has never been counted. If its
-            // last verified binary cannot count alone either, treat the database as uncountable.
+            // A trial could not count the records, and this database has never been counted. The new
+            // release may be the cause, so run a second trial with only the last binary that passed the
+            // data checks. If that trial cannot count either, treat the database as uncountable.
             (Err(Objection::NotRehearsed(DataError::NotCountable)), _) if may_go_unchecked => {
                 self.confirm_uncountable(task, &verified_alone).await?;
                 return self.rehearse_uncountable(task).await;
@@ -155,9 +157,9 @@ impl<H: DataHost> Step<'_, H> {
         let facts = self.observe(task, process, Sampling::Settled).await?;
         let mut findings = match (shut_out, facts.files()) {
             (Err(why), Files::Live) => self.without_write_store(&facts, why)?,
-            // The decision is about a copy only if the fence of an earlier attempt at this restart is
-            // still up. That attempt's write store is then still in place, so the error does not
-            // matter.
+            // `Files::Copy` means that an earlier attempt at this restart has failed, and its fence is
+            // still up, so `decide` judges the copy from before that attempt. That attempt's write store is
+            // still in place, so an error from `shut_out_clients` does not matter.
             (Err(_), Files::Copy(_)) | (Ok(()), _) => Vec::new(),
         };
         let (not_exported, facts) = self.export_memory(facts).await?;
@@ -166,7 +168,7 @@ impl<H: DataHost> Step<'_, H> {
         let (mut start, facts) = answer(self.host, facts, decide).await?;
         findings.append(&mut start.findings);
         self.record_decision(&facts, start, fence);
-        // Record that the coming stop must save the files, so that the host can check that afterwards.
+        // Record that the database must save its files when it stops. The host checks that after the stop.
         self.await_save(process, began_ms)?;
         Ok(Prepared {
             is_checked: true,
@@ -207,11 +209,13 @@ impl<H: DataHost> Step<'_, H> {
         self.records.record_decision(task, pending);
     }
 
-    /// Runs first in `rehearse` and `protect`. It finds the process, records a crash, completes an
-    /// interrupted restore, and refuses the task if the files are left half restored.
+    /// Runs first in `rehearse` and `protect`, and returns the state of the database's process. It records
+    /// a crash if there was one, and completes an interrupted restore. If a restore of the entire data
+    /// directory is still incomplete, it refuses every task but one that repeats that restore.
     ///
-    /// It also asks whether the database can count its records, unless a restart is in progress. The
-    /// process may then be a broken release, which must not be able to turn the checks off.
+    /// It also records whether the database can count its records, which decides whether the data checks
+    /// apply. It skips that while a restart is in progress: the running process may then be a broken
+    /// release, which must not be able to turn the checks off.
     async fn begin(&mut self, task: &DataTask) -> Result<Process, Objection> {
         let began_ms = self.host.unix_ms();
         let process = self.host.observe_process().await?;
@@ -246,9 +250,9 @@ impl<H: DataHost> Step<'_, H> {
             // A refusal takes precedence over the failure to store it.
             return result.and(Err(why.into()));
         }
-        // The decision may have converted data to an older binary's format: in a rollback, a downgrade,
-        // or a restart that repeats an earlier conversion. A conversion can be repeated, so its result
-        // is deleted unless the recorded restart needs it.
+        // `decide` may have had data converted to an older binary's format, and saved as a copy. That
+        // happens in a rollback, in a downgrade, and in a restart that has converted data before. The host
+        // can repeat a conversion, so delete those copies unless the recorded restart needs them.
         let has_converted = self.records.restart().is_some_and(Restart::has_converted);
         if (task.may_convert() || has_converted) && !self.records.is_uncountable() {
             self.delete_conversions().await;

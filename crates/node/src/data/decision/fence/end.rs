@@ -1,12 +1,16 @@
-//! Decides whether clients stay shut out after the host has given up on a restart.
+//! Decides whether clients stay shut out after a restart of the database has failed.
 //!
 //! During a restart, a *fence* of firewall rules keeps clients from the database until its data has been
-//! *verified*: the data checks have found no records missing. If the restart fails, that fence must not
-//! become a lasting outage. It stays only while clients could make a loss permanent, the checks are being
-//! repeated, or the database does not respond.
+//! *verified*: the data checks have found no records missing. If the restart fails, the checks may never
+//! pass, but the fence must not become a lasting outage. `review` takes the first case that applies:
 //!
-//! A binary has its *own files* if it is the last verified binary, and the data files are as it left
-//! them.
+//! 1. If client writes could make a loss of data permanent, the fence stays.
+//! 2. If the database is healthy, the fence stays for `CHECK_WAIT_MS`, while the host repeats the checks.
+//! 3. If the database is unhealthy but responds, clients are let in.
+//! 4. If it does not respond, the fence stays for `CHECK_WAIT_MS`, or for as long as a rollback may follow.
+//!
+//! A binary has its *own files* if it is the last binary whose data was verified, and the data files are as
+//! it left them.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::shut_out::FenceCause;
@@ -14,8 +18,8 @@ use aegis_updates_model::fleet::observation::Database;
 
 use crate::data::records::{Records, Restart};
 
-/// How long a fence that protects no data is kept. That gives the data checks time to import the
-/// database's secrets and verify the data before clients return.
+/// How long the fence stays if clients could do no harm. That gives the host time to import the database's
+/// secrets and verify the data before clients return.
 const CHECK_WAIT_MS: u64 = 45_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +30,7 @@ pub enum Review {
     LetIn,
 }
 
-/// Reviews the fence of a restart that the host has given up on. The host calls this every second.
+/// Decides whether the fence of a failed restart stays. The host calls this every second.
 ///
 /// `records` is the host's durable state of the data checks. `database` and `responds` come from the
 /// latest health probe. `earlier` is the cause that the previous review returned, and for how many
@@ -58,9 +62,11 @@ pub fn review(
     if responds {
         return Review::LetIn;
     }
-    // The database does not respond. A failed start may have applied new settings, even with the same
-    // binary, and a rollback undoes them only if no client has been let in. The fence therefore stays
-    // without a time limit while such a rollback may still come.
+    // The database does not respond. If the restart has started a binary, a rollback may follow. That holds
+    // even if the binary is unchanged, because the start may have applied new settings, which a rollback
+    // undoes only if no client has been let in. The time limit therefore applies only if no rollback can
+    // follow: no restart is recorded, or the binary has its own files and the restart either is a rollback
+    // itself or has started nothing.
     let is_rolled_back_or_untouched = records.restart().is_none_or(|restart| {
         restart.has_own_files(binary) && (restart.task().is_rollback || !records.has_started())
     });
@@ -78,17 +84,19 @@ impl Restart {
             return Some(FenceCause::RestoreIncomplete);
         }
         // Clients can do no harm if the binary has its own files, and no record is known to be gone.
-        // `lacks_only_access` allows only records whose count failed because their API route does not
-        // work.
+        // `lacks_only_access` holds if no records are missing, or if they only seem to be missing because
+        // the database fails the requests that count them.
         if self.has_own_files(binary) && self.lacks_only_access() {
             return None;
         }
         if !self.missing().is_empty() {
             return Some(FenceCause::DataMissing);
         }
-        // The data is not verified. Client writes would keep a rollback from restoring the old files.
-        // They could also hide a loss in the `suspect` kinds of data, in which an earlier start lacked
-        // records. That matters unless the operator has `accepted` the loss.
+        // No records are known to be missing, but the data is not verified. Clients stay out in two cases:
+        //
+        // - A rollback is still possible. Client writes would keep it from restoring the old files.
+        // - An earlier start lost records in some kinds of data (`suspect`), and the operator has not
+        //   accepted that loss. New records from clients could make up the count, and so hide the loss.
         let has_unaccepted_loss = !self.suspect().is_subset(self.accepted());
         (self.can_roll_back(binary) || has_unaccepted_loss).then_some(FenceCause::Unverified)
     }
