@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const PREFETCH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const PREFETCH_TIMEOUT: Millis = Millis::seconds(30 * 60);
 
-/// The parts of the executor that a download needs, in a form that a background task can own.
+/// What a download needs from the `Executor`, which runs this host's actions. A background task can own it.
 #[derive(Clone)]
 pub(super) struct Fetcher {
     link: Arc<dyn ClusterLink>,
@@ -45,7 +45,8 @@ impl Executor {
         }
     }
 
-    /// Starts to prefetch the upcoming release, unless an attempt is running or was made recently.
+    /// Starts to prefetch the release that the cluster will install next, as a low-priority background
+    /// task. Does nothing if an earlier attempt is still running or began recently.
     pub(super) fn start_prefetch(&self) {
         let Some(release) = self.link.upcoming_release() else {
             return;
@@ -80,9 +81,10 @@ impl Executor {
 }
 
 impl Fetcher {
-    /// Checks `target` against the signed metadata of the release repository, and returns its entry
-    /// there. Returns `None` if no signature is required, because no repository is trusted or the host
-    /// allows unsigned releases. `running` is the version that `target` would replace, if known.
+    /// Checks `target` against the signed metadata of the release repository, and returns the repository's
+    /// entry for that binary. Returns `None` if no signature is required: either no signed repository has
+    /// been set up, or this host allows unsigned releases. `running` is the version that `target` would
+    /// replace, if known.
     pub(crate) async fn verify_release(
         &self,
         target: &Binary,
@@ -96,8 +98,9 @@ impl Fetcher {
         verified.map_err(|error| trust_failure(&error))
     }
 
-    /// Fetches a release from another member or from `url`. If the release is `signed`, the download
-    /// may not exceed the size that the signed entry states.
+    /// Fetches a release into this host's download directory, from another member or from `url`. `signed`
+    /// is the result of `verify_release`. If it is set, the download may not exceed the size that it
+    /// states.
     pub(crate) async fn fetch(
         &self,
         url: &str,

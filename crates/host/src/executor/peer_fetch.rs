@@ -30,8 +30,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster_link::{ClusterLink, Piece};
 
-/// The log target names the module that performs all other downloads, so that one log filter selects
-/// the events of both modules.
+/// This module logs under the path of the `host-release` module that downloads from origins, so that one
+/// log filter selects all downloads.
 const LOG_TARGET: &str = "aegis_updates_host_release::binary::fetch::peer_fetch";
 
 /// The maximum size of one piece. It is small, so that encrypting a piece for TLS does not delay a Raft
@@ -60,8 +60,8 @@ pub enum FetchTarget {
 }
 
 impl FetchTarget {
-    /// Selects the file to fetch. `program` is the binary's digest, and `archive` is set only for a
-    /// multi-file release.
+    /// Selects the file to fetch. `program` is the binary's digest. `archive` is the archive's digest, and
+    /// is set only if this host installs all files of a multi-file release.
     pub(crate) const fn select(program: Digest, archive: Option<Digest>) -> Self {
         match archive {
             Some(archive) => Self::Archive(archive),
@@ -102,8 +102,9 @@ fn with_active_downloads<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, FetchTarget>
     act(&mut ACTIVE_DOWNLOADS.locked())
 }
 
-/// Fetches a file into `directory`. Tries this node's parent in the tree, then any member that has
-/// the complete file, and finally the origin at `url`.
+/// Fetches a file into `directory`. Tries this node's parent in the tree first. If the parent fails, the
+/// tree is rebuilt without it, and the new parent is tried. Once this node has no parent, it tries any
+/// other member that has the complete file, and finally the origin at `url`.
 pub async fn fetch(
     link: &dyn ClusterLink,
     client: &Client,
@@ -137,15 +138,16 @@ pub async fn fetch(
             result => return result,
         }
     }
-    // The tree has not delivered the file. Any other member is still better than the origin, which this
-    // host may be unable to reach.
+    // This node has no parent left in the tree. It still prefers any member that has the complete file,
+    // because this host may be unable to reach the origin.
     if let Some(downloaded) =
         fetch_from_any_member(link, &excluded, directory, expected, &share_of_limits(2)).await?
     {
         return Ok(downloaded);
     }
     let origin = client.at(url)?;
-    // A file that an operator uploaded to a member has no origin to fall back to.
+    // Download from the origin, unless `url` stands for a file that an operator uploaded to a member. Only
+    // members have such a file, so no source is left.
     if origin.upload_node().is_none() {
         return download_from(&origin, directory, expected, &share_of_limits(1)).await;
     }
@@ -320,8 +322,8 @@ impl ArtifactSource for MemberSource<'_> {
         self.name.as_str()
     }
 
-    /// Passes the file's pieces to `transfer`, which writes them to disk and enforces the limits on
-    /// size and speed.
+    /// Passes the file's pieces to `transfer`, which enforces the limits on size and speed and forwards the
+    /// bytes to be written to disk. Stops at the end of the file, or when `transfer` accepts no more bytes.
     fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), BinaryError>> {
         Box::pin(async move {
             let mut offset = 0;

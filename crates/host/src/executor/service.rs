@@ -2,14 +2,14 @@
 //! restart, and undoes the changes after the plan. The root helper makes each change. There are
 //! two:
 //!
-//! - A *move* (relocation) makes the service start the node's private copy of a binary that several
-//!   nodes share, so that replacing it affects no other node.
-//! - A *stop guard* is an addition to a systemd unit. It gives the database time to save its data as it
-//!   stops, or makes systemd skip a start while the host keeps the database down.
+//! - A *move* (relocation) applies if several nodes of this host start one shared binary. It makes the
+//!   service start the node's private copy instead, so that replacing the binary affects no other node.
+//! - A *stop guard* is an addition to a systemd unit. Depending on the unit, it gives the database time to
+//!   save its data as it stops, or keeps systemd from starting the database while the host needs it down.
 //!
-//! Staging only checks that these changes are possible, so that a preview or a refused plan leaves the
-//! service alone. The host makes them before the drain, while the node still serves. Later steps of the
-//! restart make them again if necessary, because a `pm2 save` or a reboot in between can undo them.
+//! Staging only checks that these changes are possible, so that a plan that goes no further leaves the
+//! service unchanged. The host makes the changes before the drain, while the node still serves. It repeats
+//! them later in the restart if a `pm2 save` or a reboot has undone them.
 //!
 //! PM2 has two configurations: the running one, and the *saved list* from which it starts after a reboot. A
 //! move can be in one and not yet in the other.
@@ -68,8 +68,8 @@ impl Executor {
     ///
     /// - The plan keeps the database down (`stays_down`).
     /// - The process manager, and not a signal from the daemon, stops the database.
-    /// - The data checks may keep the database down to copy or restore its files. That applies to Aegis,
-    ///   and to any database that may be able to count its records.
+    /// - The data checks may keep the database down to copy or restore its files. They run for Aegis, and
+    ///   for any other database unless it is known to have no API for counting its records.
     ///
     /// A host without data checks (`protector`) has no root helper, so it cannot add a guard.
     async fn needed_guard(&self, needs: &ServiceNeeds, stays_down: bool) -> Option<ServiceChange> {
@@ -84,8 +84,8 @@ impl Executor {
         is_needed.then_some(guard)
     }
 
-    /// Moves the service to the private copy. Does nothing if the binary is not shared, or if the manager's
-    /// saved configuration already names the copy.
+    /// Makes the service start the node's private copy of the binary. Does nothing if the binary is not
+    /// shared, or if the manager's saved configuration already names the copy.
     pub(super) async fn relocate(&self) -> Result<(), Failure> {
         if self.paths.install.shared().is_none() {
             return Ok(());
@@ -96,8 +96,9 @@ impl Executor {
             return Ok(());
         };
         match self.change_service(change).await {
-            // The running manager already starts the private copy, and only its saved configuration lacks
-            // the move. This restart will start the right binary, so do not fail it: it may be a rollback.
+            // The running manager already starts the private copy, so this restart will run the right
+            // binary. Only the saved configuration lacks the move. Log that, because an error could block a
+            // rollback.
             Err(why) if !needs.starts_shared => tracing::warn!(%why, "failed to save the move"),
             moved => moved.map_err(refusal)?,
         }
@@ -125,8 +126,8 @@ impl Executor {
 
     /// Removes what a plan has added to the service, once the plan has ended. Called every second.
     ///
-    /// Also updates `has_saved_list_edit` for the node's status. That flag means that PM2's saved list
-    /// names the private copy, while the running PM2 still starts the shared binary.
+    /// Also updates `has_saved_list_edit`, which the node's status reports. The flag is true while a move
+    /// is in PM2's saved list but not in the running PM2, which still starts the shared binary.
     pub(super) async fn clean_up_service(&self) -> Result<(), DataError> {
         let is_clean = self.undo_plan_changes().await;
         if is_clean == Ok(true) {
@@ -140,8 +141,8 @@ impl Executor {
         is_clean.map(drop)
     }
 
-    /// Undoes a plan's changes to the service. Returns false if some must stay for now, because a plan or
-    /// an action is still in progress.
+    /// Undoes a plan's changes to the service. Returns false if some must stay for now, because this host
+    /// is busy or a plan is still active.
     async fn undo_plan_changes(&self) -> Result<bool, DataError> {
         let _lock = self.service_lock.lock().await;
         let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
@@ -151,8 +152,10 @@ impl Executor {
         if let Some(change) = self.process.pending_cleanup() {
             self.change_service(change).await?;
         }
-        // `follower` tracks the nodes that share this node's binary. While any of them is in a plan, the
-        // shared binary may be replaced, so PM2's saved list must keep naming the private copy.
+        // `follower` tracks the nodes that share this node's binary, which may belong to other clusters. A
+        // plan in any of those clusters may replace the shared binary. Until all such plans have ended,
+        // PM2's saved list must keep naming the private copy, or a reboot could upgrade this node by
+        // accident.
         let follower = self.follower.as_ref();
         let is_between_plans = follower.is_none_or(Follower::is_between_plans);
         if is_between_plans && let Some(change) = self.process.outdated_saved_entry().await {
@@ -181,8 +184,8 @@ impl Executor {
     }
 }
 
-/// Converts a failed change into a permanent failure that blames this host (`is_own`), not the
-/// release.
+/// Converts the error of a change to the service into a permanent failure. `is_own` attributes the failure
+/// to this host, and not to the release.
 fn refusal(why: DataError) -> Failure {
     Failure {
         is_own: true,

@@ -1,5 +1,5 @@
-//! Prepares a node that an operator has drained, so that it can be stopped or rebooted at any time.
-//! `prepare` runs at the end of the drain:
+//! Prepares a node for an operator to stop it or reboot its host at any time. When the operator drains the
+//! node, `prepare` runs these steps at the end of the drain:
 //!
 //! 1. `check_stop` refuses if a stop would lose data that `--accept-loss` (the *consent*) does not
 //!    cover.
@@ -82,8 +82,8 @@ async fn prepare_restore(protector: &Protector, target: Digest) -> Result<Effect
     let export =
         async { procedure::export_for_reboot(&mut Session::begin(protector).await?).await };
     let notes = Box::pin(export).await.map_err(export_failure)?;
-    // Keep only the notes about the export. The others describe losses that `check_restore` has already
-    // listed as accepted.
+    // Keep only the notes about the export itself. The other notes warn of losses, and `findings` already
+    // lists the losses that the operator has accepted for this restore.
     findings.extend(notes.into_iter().filter_map(|note| match note {
         RebootNote::Exported(export) => Some(Finding::WillCarry(export)),
         RebootNote::SettingsNotExported(why) => Some(Finding::SettingsNotExported(why)),
@@ -108,16 +108,18 @@ pub(crate) async fn check_restore(
     procedure::check_backup_restore(&mut session, &policy, target).await
 }
 
-/// Whether the steps in this file apply to the database. They need Aegis, with the API routes that
-/// count its records. If it is unknown whether those routes exist, the steps apply.
+/// Whether the database may have secrets to export. If not, the checks and the export in this file are
+/// skipped. That is the case for a database other than Aegis, and for an Aegis that is known to lack the
+/// API routes for counting its records, which the checks and the export rely on.
 async fn may_hold_secrets(site: &Site) -> bool {
     site.adapter.as_aegis().is_ok() && site.adapter.is_countable().await != Some(false)
 }
 
-/// Converts an objection of the data checks to a failure of the drain.
+/// Converts an `Objection`, the reason why a check forbids the stop, to a failure of the drain.
 ///
-/// The drain of an unhealthy database ignores ordinary failures, and fails only for a refusal. A
-/// missing consent to lose replicated writes must fail that drain too, so it is marked as a refusal.
+/// If the database is already unhealthy, its drain continues despite a failure, unless the failure has
+/// `is_refusal` set. Even such a node must not miss replicated writes without the operator's consent, so
+/// this function sets the flag for that objection.
 fn check_failure(objection: Objection) -> Failure {
     let misses_writes = matches!(objection, Objection::WouldMissWrites { .. });
     let mut failure = Failure::from(objection);
@@ -149,6 +151,8 @@ pub(crate) async fn check_stop(
 /// Starts the listener if peers replicate to the node, and returns whether it runs. If the listener
 /// cannot start, the node would miss writes, so the drain fails unless `policy` accepts that loss.
 async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool, Objection> {
+    // The listener works only for Aegis. Another database may receive its peers' writes on a port that the
+    // daemon does not know.
     if !protector.site.adapter.can_refuse_clients() {
         return Ok(false);
     }
@@ -170,9 +174,9 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let mut session = Session::begin(protector).await?;
     let mut notes = procedure::export_for_reboot(&mut session).await?;
     let neighbors = nodes_on_this_host(site).await;
-    // Warn that the node will miss writes: peers on other hosts keep accepting them during the reboot,
-    // which also stops the listener. If the database does not respond in time, assume that it
-    // replicates.
+    // A reboot stops the listener too. If any peer is on another host, that peer keeps accepting writes, so
+    // warn that this node will miss them. If the database does not report in time whether it replicates,
+    // assume that it does.
     if neighbors.len() < site.link.peers().len() && replicates(site, true).await {
         notes.push(RebootNote::ReplicatedWrites);
     }
@@ -188,13 +192,13 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
         RebootNote::of_neighbor(peer.name, is_in_memory)
     });
     notes.extend(join_all(checks).await.into_iter().flatten());
-    // Also name the state that any restart forgets, and that no export covers.
+    // Also list the kinds of data that Aegis forgets at any restart and that the host cannot export.
     let mut unprotected = session.find_unprotected().await;
     unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
     let mut findings = Vec::from_iter(notes.iter().map(NodeFinding::notice));
     findings.extend(unprotected.iter().map(NodeFinding::from));
-    // Warn if a load balancer moves the clients to another node, where their unreplicated writes will
-    // stay behind.
+    // A load balancer may send this node's clients to another node during the drain. Aegis does not
+    // replicate every write, so warn that some of their writes will be missing here when they return.
     if site.strands_writes().await {
         findings.push(NodeFinding::strands_writes());
     }

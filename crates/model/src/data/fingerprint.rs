@@ -2,9 +2,9 @@
 //! from the same files.
 //!
 //! Aegis parses floats inexactly, so each start of the database may change their last digit (*drift*).
-//! Rounding them before hashing would fail for the few that are near a rounding boundary. A fingerprint
-//! therefore has two parts: an exact hash of everything but the floats, and a weighted sum of the floats,
-//! which is compared with a tolerance.
+//! Rounding the floats before hashing would not hide the drift, because a float near a rounding boundary
+//! can drift across it. A fingerprint therefore has two parts: an exact hash of everything but the floats,
+//! and a weighted sum of the floats, which is compared with a tolerance.
 //!
 //! The sum adds the floats' bit patterns as integers. Neighboring floats have neighboring patterns,
 //! so a small drift moves the sum by a small, bounded amount.
@@ -16,9 +16,9 @@ use serde_json::Value;
 
 use crate::base::digest::Digest;
 
-/// The floats are summed modulo this prime. A change to a float's exponent adds a multiple of a large
-/// power of two to its bit pattern. The prime is far from any power of two, so such a change does not
-/// wrap around to a difference within the tolerance.
+/// The floats are summed modulo this prime. A change to a float's exponent adds a multiple of a large power
+/// of two to its bit pattern. With a modulus at or near a power of two, that change times the float's
+/// weight could wrap around to almost zero and pass as drift. This prime is far from any power of two.
 const MODULUS: u64 = 0x9e37_79b9_7f4a_7c55;
 /// How far one float may drift, in steps from one representable value to the next.
 const DRIFT_MAX: u64 = 16;
@@ -68,8 +68,8 @@ impl Fingerprint {
 
     /// Adds the bit patterns of one record's floats. `seed` comes from the record's hash.
     ///
-    /// Each float gets a pseudo-random weight from 1 to 256, which depends on the record and on the
-    /// float's position. In a plain sum, floats could swap places unnoticed.
+    /// Each float is multiplied by a pseudo-random weight from 1 to 256, which depends on the record and on
+    /// the float's position. Without weights, two floats could swap places and leave the sum unchanged.
     fn add_floats(&mut self, floats: &[u64], mut seed: u64) {
         for &bits in floats {
             seed = seed.wrapping_mul(WEIGHT_MULTIPLIER).wrapping_add(1);

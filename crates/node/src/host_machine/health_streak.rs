@@ -2,8 +2,8 @@
 //! probes in a row. Two timers also measure how long a streak has lasted: the *soak*, for which an
 //! updated node must stay healthy, and the *grace period*, for which an unhealthy node is tolerated.
 //!
-//! A probe is good if the database is healthy. Once an update has restarted the database, it must also
-//! run the update's target binary and report that binary's version.
+//! A probe is good if the database is healthy. After an update has restarted the database, a good probe
+//! also requires that the database runs the update's target binary and reports that binary's version.
 
 use aegis_updates_model::plans::spec::Binary;
 
@@ -12,8 +12,8 @@ use super::input::HealthProbe;
 /// The current unbroken run of probes with the same verdict. `since_ms` is the time of its first probe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum HealthStreak {
-    /// No probe has read the health of the current process, or the database denied the latest probe
-    /// access, which says nothing about its health.
+    /// The health is unknown. Either the current process has not been probed yet, or the database responded
+    /// to the latest probe with "access denied", which shows neither good nor bad health.
     #[default]
     Unknown,
     Good {
@@ -22,7 +22,8 @@ pub enum HealthStreak {
     },
     Bad {
         since_ms: u64,
-        /// How many of the latest probes in a row were bad only because of the reported version.
+        /// How many of the latest probes in a row were bad only because the database reported the wrong
+        /// version. After several of them, the verification fails without waiting for its timeout.
         wrong_versions: u32,
     },
 }
@@ -40,7 +41,8 @@ impl HealthStreak {
                 probes: self.good_probes().saturating_add(1),
             };
         }
-        // If the right binary is running and healthy, the mismatch must be its version.
+        // The probe is bad. If the database is healthy and runs the target binary, the only possible reason
+        // is that it reports the wrong version.
         let is_wrong_version =
             database.healthy && target.is_some_and(|target| database.digest == Some(target.digest));
         Self::Bad {

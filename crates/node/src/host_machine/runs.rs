@@ -1,13 +1,15 @@
 //! Records the database's latest runs on this host, during a plan or outside one. A *run* is one database
 //! process, from its start to its exit.
 //!
-//! The record is part of the ledger, the host's durable state. The `exits` and `effect_results` modules
-//! write it, and two counts are derived from it:
+//! The runs are stored in the ledger, the host's durable state. The `exits` and `effect_results` modules
+//! record them, and two counts are derived from them:
 //!
 //! | Count | Includes | Starts over |
 //! |---|---|---|
-//! | `crash_count` | Every exit that may have been a crash, because the process may not have saved its data | When the host starts the database |
-//! | `recent_crashes` | Only proven crashes, because they raise an alarm | When a plan starts the database |
+//! | `crash_count` | Every exit that may have been a crash | When this host starts the database |
+//! | `recent_crashes` | Only proven crashes, to avoid false alarms | When a plan starts the database |
+//!
+//! `crash_count` includes the uncertain exits because such a process may not have saved its data.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -16,12 +18,12 @@ use serde::{Deserialize, Serialize};
 use super::input::Process;
 use super::ledger::Ledger;
 
-/// The number of runs in the record, which also limits `recent_crashes`.
+/// The most runs that are kept. `recent_crashes` therefore never exceeds this number.
 const RUNS_MAX: usize = 16;
 /// How long a crash is recent.
 const RECENT: Millis = Millis::seconds(3_600);
 
-/// The latest runs. Times are in boot-time milliseconds.
+/// The latest runs. Times are milliseconds since the host's boot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
     /// Oldest first. Only the last one can be without an end.
@@ -42,8 +44,8 @@ struct Run {
     started_ms: u64,
     started_by: Starter,
     end: Option<End>,
-    /// The exit counts towards `crash_count`, because no stop request explained it when a probe noticed
-    /// it. This stays set even if a later probe finds the cause.
+    /// The exit counts towards `crash_count`, because no request to stop was known when a health probe
+    /// noticed the exit. This stays set even if the host learns the cause later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_have_crashed: bool,
     /// The host has rebooted since, so the run's times are not comparable with the clock.
@@ -51,7 +53,8 @@ struct Run {
     is_from_earlier_boot: bool,
 }
 
-/// Who started a run. If several apply, `record_start` keeps the one that is declared last.
+/// Who started a run. If more than one started it, as when the process manager was faster than a plan,
+/// `record_start` keeps the variant that is declared last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Starter {
     /// The process manager or an operator.
@@ -72,7 +75,8 @@ struct End {
 /// Why a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Cause {
-    /// There is no evidence yet. The way in which the next process starts often provides it.
+    /// There is no evidence yet. The host often learns the cause later, from how the next process was
+    /// started.
     Unknown,
     /// The process crashed or was killed.
     Crash,
@@ -114,8 +118,8 @@ impl LastExit {
 }
 
 impl Tally {
-    /// Returns the tally after `run`, given the tally before it. The tally starts over if this host
-    /// started the run, or if another binary has crashed.
+    /// Returns the tally after `run`, given the tally before it. The tally starts over if this host started
+    /// `run`, or if `run` is a possible crash of a different binary than the one counted so far.
     fn add(before: Option<Self>, run: &Run) -> Option<Self> {
         let before = before.filter(|_| run.started_by == Starter::Other);
         if !run.may_have_crashed {
@@ -196,7 +200,8 @@ impl Runs {
         }
     }
 
-    /// Adds the latest run's exit to `crash_count`. Returns false if it was counted before.
+    /// Marks the latest run's exit as a possible crash, which adds it to `crash_count`. Returns false if
+    /// that exit was counted before, or if there is no run.
     pub(super) fn record_possible_crash(&mut self) -> bool {
         let counted = self.tally().map(|tally| tally.latest);
         let Some(run) = self.runs.last_mut() else {
@@ -237,8 +242,8 @@ impl Run {
 }
 
 impl Ledger {
-    /// Returns how often the current binary may have crashed since this host last started the
-    /// database. A process that no probe has seen is not counted.
+    /// Returns how often the current binary may have crashed since this host last started the database. A
+    /// process that started and exited between two health probes has no run, and is not counted.
     pub fn crash_count(&self) -> u32 {
         Tally::count_for(self.runs.tally(), self.expected.digest)
     }

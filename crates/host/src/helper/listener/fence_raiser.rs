@@ -1,18 +1,20 @@
 //! Raises the fence for one restart of the database. This code runs in the *listener*, the helper process
 //! that owns the firewall rules and stores the peers' writes while the database is down.
 //!
-//! A *fence* is a period in which no client can write to the database. The daemon relies on it when it
-//! compares record counts. The two processes communicate through files (`Control`): the daemon writes an
-//! `Order`, and the listener writes the *fence file* once it has passed through two modes:
+//! A *fence* is a period in which no client can write to the database. During a fence, a change in the
+//! record counts cannot be a client's doing, which lets the daemon detect a loss. The two processes
+//! communicate through files (`Control`). The daemon writes an `Order` for a restart. The listener takes
+//! its rules through two modes, and then writes the *fence file* to tell the daemon that the fence is up:
 //!
 //! 1. In `Mode::Closing`, the rules refuse new connections. Running requests get time to finish, and
 //!    their connections are then reset. A request that is reset before it finishes is *cut*.
 //! 2. In `Mode::Fenced`, the rules block every packet of a client. Any remaining connection is reset.
 //!
-//! The order's `Terms` state who is kept out. `Terms::Except` *admits* one control group (cgroup), so
-//! that the stop command of the database's systemd unit can reach the database. The listener removes the
-//! fence file during an admission. Afterwards it writes the file again with the number of admitted
-//! packets, which shows the daemon whether that command could have written anything.
+//! The order's `Terms` state who is kept out, which is normally everyone. `Terms::Except` asks for an
+//! *admission*: the rules let one control group (cgroup) through, so that the stop command of the
+//! database's systemd unit can reach the database. That command could write, so the listener removes the
+//! fence file during an admission. Afterwards it writes the file again with the number of admitted packets,
+//! which shows the daemon whether the command has sent anything.
 
 use aegis_updates_node::data::fence::{Mode, Order, Terms};
 use anyhow::Result;
@@ -37,8 +39,8 @@ enum Stage<'a> {
     NotStarted,
     /// The clients' requests have finished or were cut, so the mode may become `Fenced`.
     RequestsEnded(Clients<'a>),
-    /// A request did not finish in time and could not be cut, so this restart gets no fence. Blocking
-    /// that request's packets would keep the database from ever exiting.
+    /// A request did not finish in time, and the listener could not end it, so this restart gets no fence.
+    /// A fence would block that request's packets, and the database does not exit while a request is open.
     RequestStuck,
     /// No client can reach the database.
     Raised {
@@ -67,6 +69,7 @@ impl<'a> FenceRaiser<'a> {
     /// Moves to the next stage if `mode` allows it, and applies the terms of `order`. The listener's main
     /// loop calls this in every iteration.
     pub(crate) async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
+        // `Stay` and `Leave` say what the listener does after a restart, and have no terms.
         let terms = match order {
             Order::Restart(terms) => Some(terms),
             Order::Stay | Order::Leave => None,
@@ -85,16 +88,17 @@ impl<'a> FenceRaiser<'a> {
         self.apply_terms(terms.unwrap_or(&Terms::Everyone)).await
     }
 
-    /// Resets the last connections, and writes the fence file. During an admission, `apply_terms` writes
-    /// the file later.
+    /// Resets the last connections, and writes the fence file. If an admission is in progress,
+    /// `apply_terms` writes the file when the admission ends.
     async fn raise(&self, mut clients: Clients<'a>) -> Result<Stage<'a>> {
         let control = &self.listener.control;
-        // A client may have completed its TCP handshake since `end_requests`. A failed reset can be
-        // ignored, because `settle` then reports that the request may still be running.
+        // Reset any client that has completed its TCP handshake since `end_requests`. A failed reset can be
+        // ignored, because `settle` below checks whether a request may still be running.
         let _ = clients.disconnect(Duration::ZERO).await;
-        // Aegis finishes a statement even if its client is gone. A fence only excludes new requests, so
-        // it is raised anyway, and `CUT` warns the daemon of that statement. The flag is set first, so
-        // that the daemon never sees the fence file without the warning.
+        // Aegis finishes a statement even if its client is gone, so `settle` waits for the statements of
+        // the cut requests. If one may still be running after that wait, the fence is raised anyway, and
+        // the `CUT` flag warns the daemon that the data may still change. The flag is set first, so that
+        // the daemon never sees the fence file without the warning.
         let may_still_run = clients.settle().await;
         control.set(Flag::CUT, may_still_run)?;
         let mut state = self.listener.state.lock().await;
@@ -124,8 +128,8 @@ impl<'a> FenceRaiser<'a> {
             control.remove("fence")?;
             self.is_admitting = state.rules.admit(group).await.is_ok();
             if self.is_admitting {
-                // The daemon waits for this confirmation. If the admission or this write fails, the
-                // daemon times out and withdraws the terms.
+                // The daemon waits for this confirmation. An error needs no handling here: without the
+                // confirmation, the daemon's wait times out and the daemon cancels the admission.
                 let _ = control.confirm_terms(terms);
             }
             return Ok(());
@@ -142,15 +146,18 @@ impl<'a> FenceRaiser<'a> {
         Ok(control.confirm_terms(terms)?)
     }
 
-    /// Ends any admission and removes the fence's file, before the replay writes to the database.
+    /// Ends any admission and removes the fence file, because the replay of the peers' stored writes is
+    /// about to change the data.
     pub(crate) async fn end(mut self) -> Result<()> {
         self.stage = Stage::NotStarted;
         self.apply_terms(&Terms::Everyone).await?;
         Ok(self.listener.control.lower_fence()?)
     }
 
-    /// Closes the clients' direct connections, and waits for the writes that the listener is forwarding
-    /// to the database. If either fails, sets `UNFENCED` so that the daemon does not wait for a fence.
+    /// Ends the requests in progress, which are of two kinds. Those on the clients' own connections to the
+    /// database get `REQUEST_GRACE` to finish, and are then cut. Writes that the listener has accepted and
+    /// is forwarding to the database get the same time, but are not cut. If a request remains, sets the
+    /// `UNFENCED` flag, so that the daemon does not wait for a fence.
     async fn end_requests(&self) -> Result<Stage<'a>> {
         let mut clients = Clients::of(&self.listener.settings);
         let (disconnected, forwarded) = tokio::join!(

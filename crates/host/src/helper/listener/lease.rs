@@ -1,13 +1,16 @@
-//! The daemon's lease on the listener, the process that shuts clients out and stores replicated
-//! writes during a restart.
+//! The daemon's lease on the listener. During a restart of the database, the listener process shuts clients
+//! out, stores the writes that peers replicate, and afterwards *replays* them to the database.
 //!
 //! The daemon renews the lease by touching a file. If the daemon dies, the lease expires, and the
 //! listener replays the stored writes, lets clients in and exits. A dead daemon therefore cannot keep the
 //! database closed.
 //!
 //! The lease ages only while the listener runs, so a jump of the wall clock or a suspended host does not
-//! end it. If the listener has not run for more than `PAUSE_MAX_MS`, it reports a possible loss instead.
-//! The database's peers wait only that long for a response, so they may have dropped replicated writes.
+//! end it.
+//!
+//! The same timer detects a *pause*, in which the listener did not run for more than `PAUSE_MAX_MS`. A peer
+//! waits only `PAUSE_MAX_MS` for a response, so it may have given up on a write during the pause. The
+//! listener therefore reports a pause to the daemon as a possible loss.
 
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
@@ -35,7 +38,7 @@ pub(crate) struct Lease {
 struct Renewal {
     /// The modification time of the lease's file, or `None` if there is no file.
     modified: Option<SystemTime>,
-    /// How long the listener has run since it first saw that time.
+    /// How long the listener has run since it first saw this value of `modified`.
     age_ms: u64,
 }
 impl Lease {
@@ -73,13 +76,15 @@ impl Lease {
         }
     }
 
-    /// Accounts for the time since the last tick. A long gap means that the listener did not run.
+    /// Ages the lease by the time since the last tick. If that time was a pause, the lease does not age,
+    /// and the `PAUSED` flag reports the pause if the database has peers.
     fn tick(&self, elapsed_ms: u64, has_peers: bool) {
         if elapsed_ms <= PAUSE_MAX_MS {
             self.advance(elapsed_ms);
         } else if has_peers && self.control.set(Flag::PAUSED, true).is_err() {
-            // The pause could not be recorded, perhaps because the disk is full. Count a refused write
-            // instead: that needs no disk space, and also makes the daemon report a loss.
+            // The flag's file could not be written, perhaps because the disk is full. Increment the count
+            // of peers' writes that the listener has refused instead. That count needs no disk space, and
+            // it too makes the daemon report a loss.
             self.control.note_refusal();
         }
     }

@@ -2,12 +2,17 @@
 //!
 //! While the database is down or restarting, firewall rules *divert* the connections from its peers'
 //! addresses to this server. The server stores the peers' writes in a queue, and the listener *replays*
-//! them to the database afterwards. `upstream` is the client that forwards a request to the database.
-//! Each request is handled by its kind:
+//! them to the database afterwards.
+//!
+//! After the replay, the listener may stay in *standby*. It then has no queue, and peers are diverted only
+//! while the database's port is closed, as after a crash. The first write that must be stored ends the
+//! standby and opens a queue.
+//!
+//! `upstream` is the client that forwards a request to the database. Each request is handled by its kind:
 //!
 //! | Request | Handling |
 //! |---|---|
-//! | A peer's replicated SQL statement | Stored for the replay, or forwarded if there is no queue |
+//! | A peer's replicated SQL statement | Stored for the replay. In standby, it is forwarded if possible |
 //! | A peer's heartbeat, or a daemon's probe | Forwarded at once, to show the database's real state |
 //! | Another caller's `/health` request | Repeated until the database responds |
 //! | Any other request, from a client that shares a peer's address | Waits until the database serves again |
@@ -109,11 +114,12 @@ async fn serve(stream: TcpStream, listener: Arc<Listener>) {
     }
 }
 
-/// Returns once a restart has kept clients out for `REQUEST_GRACE`. `serve` then cuts off a response
-/// that is still streaming, because Aegis does not exit while a request is open.
+/// Returns once a restart has kept clients out for `REQUEST_GRACE`, the time that running requests get to
+/// finish. `serve` then cuts off a response that is still streaming, because Aegis does not exit while a
+/// request is open.
 ///
-/// This reads the control files that all listeners of the node share, and not this process's state. It
-/// therefore also notices a restart after a newer listener has replaced this one.
+/// A response can stream for so long that a newer listener process handles the restart. This function
+/// therefore reads the node's control files, which that process writes too, and not its own state.
 async fn await_end_of_grace(control: &Control) {
     loop {
         sleep(RETRY_PAUSE).await;
@@ -148,14 +154,17 @@ async fn respond(
         // Unlike a closed connection, a 503 makes `curl --retry` try again.
         return Ok(response.unwrap_or_else(|| reply(StatusCode::SERVICE_UNAVAILABLE)));
     }
-    // The rules stop making clients wait if the database is not expected back soon. A read is then
-    // forwarded at once, so that it fails quickly and a proxy can repeat it on another node.
+    // A read normally waits for the database. But if the firewall rules do not make clients wait, as when a
+    // restart has taken too long, the read is forwarded at once. If the database is down, the read then
+    // fails quickly, and a proxy can repeat it on another node.
     if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {
         return listener.upstream.send(request).await;
     }
     let is_query = method == Method::POST && path == QUERY_PATH;
     let is_replicated = is_query && request.headers().contains_key(REPLICATED_HEADER);
     if !is_replicated {
+        // This is a client's request, and it waits until the database serves. `guard` aborts the body if
+        // the client disconnects, so that the database does not run an abandoned request.
         let send = listener
             .upstream
             .send(request.map(|body| connection.guard(body)));
@@ -165,10 +174,15 @@ async fn respond(
     forward_or_store(listener, request).await
 }
 
-/// Handles a replicated statement. If there is no queue, the statement is forwarded, and is stored only
-/// if the database has certainly not applied it. If there is a queue, the statement is stored behind
-/// the earlier ones, unless the replay could not catch up and new writes may bypass the queue
-/// (`is_overtaking`).
+/// Handles a peer's replicated statement. If a queue exists, the statement is normally stored behind the
+/// earlier ones, to keep their order. It is forwarded to the database in two cases:
+///
+/// - The listener is in standby, and so has no queue.
+/// - Writes have arrived faster than the replay could deliver them, so the listener lets new writes bypass
+///   the queue (`is_overtaking`).
+///
+/// If forwarding fails, the statement is stored only if the database has certainly not applied it. The
+/// replay could otherwise apply it a second time.
 async fn forward_or_store(
     listener: &Arc<Listener>,
     request: Request<Body>,
@@ -177,9 +191,9 @@ async fn forward_or_store(
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {
         return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
     };
-    // A restart waits for every token in `forwarded_writes` before it raises the fence, which blocks
-    // all writes. The token is taken under the state's lock, so a restart that begins now cannot miss
-    // this write.
+    // `forwarded_writes` tracks the writes that are being forwarded, with one token each. A restart waits
+    // for those writes before it raises the *fence*, the firewall rules that keep all writes from the
+    // database. The token is taken under the state's lock, so a restart that begins now sees the token.
     let token = {
         let state = listener.state.lock().await;
         let may_forward = state.queue.is_none() || state.is_overtaking;
@@ -200,21 +214,22 @@ async fn forward_or_store(
     }
 }
 
-/// Appends a statement to the queue. Returns true once the statement is on disk and no later write can
-/// overtake it.
+/// Appends a statement to the queue, and ends the standby first if necessary. Returns true if the statement
+/// is on disk.
 async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
     let mut state = listener.state.lock().await;
-    // In standby, peers are diverted only while the database's port is closed. From the first
-    // stored write on, they must stay diverted until the replay has finished.
+    // In standby, the peers would reach the database directly as soon as its port opens, and their new
+    // writes would overtake this one. Switch to a mode that diverts them until the replay has finished.
     if state.rules.mode() == Mode::Standby {
         let facts = Facts {
             has_writes: true,
             ..Facts::default()
         };
-        // `Order::Stay` ignores any new order from the daemon, such as a restart. The listener's main
-        // loop handles those.
+        // Pass `Order::Stay` in place of the daemon's current order, so that only the stored write decides
+        // the mode. The listener's main loop handles any new order, such as a restart.
         let mode = next_mode(Mode::Standby, &Order::Stay, facts);
         if state.enter(mode, &listener.lease).await.is_err() {
+            // Count the refused write, so that the daemon reports it as a loss.
             listener.control.note_refusal();
             return false;
         }

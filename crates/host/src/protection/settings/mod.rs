@@ -10,8 +10,8 @@
 //! | Step | Module | Work |
 //! |---|---|---|
 //! | 1 | `next`, `ecosystem` | Read the settings of the next start, and compare them with the running process |
-//! | 2 | `staging` | Refuse an edit that the plan must not apply, and record any other as `Staged` |
-//! | 3 | `trials` | Start the rehearsal's binaries with those settings |
+//! | 2 | `staging` | Refuse an edit that the plan must not apply, and store any other as `Staged` |
+//! | 3 | `trials` | Start the database with the edited settings on a copy of the data |
 //! | 4 | `restart` | Apply the edit at the restart, or undo it in a rollback |
 //!
 //! `messages` has the notes and refusals of all steps.
@@ -31,9 +31,9 @@ pub(super) use self::staged::Staged;
 use super::site::Site;
 use super::state_file::StateFile;
 
-/// Rehearses and applies the edits of one node's settings. It maintains the stored edit
-/// (`State::settings`), and a saved version of the ecosystem file, with which it compares the current
-/// file to find edits.
+/// Rehearses and applies the edits of one node's settings. It stores the edit that step 2 has accepted in
+/// the host's state file (`State::settings`). It also keeps a copy of PM2's ecosystem file, and finds edits
+/// by comparing the current file with that copy.
 pub struct StartSettings {
     site: Arc<Site>,
     state_file: Arc<StateFile>,

@@ -1,5 +1,6 @@
-//! Every change to a `Carry`, the record with which a host keeps the database's secrets across a restart.
-//! A method that returns `WrongState` has changed nothing. The others apply to every state.
+//! Every change to a `Carry`, the record with which a host keeps the database's secrets across a restart. A
+//! method that returns the error `WrongState` has changed nothing. A method that returns no `Result` may be
+//! called in any state.
 //!
 //! Aegis normally forgets its secrets when it exits. The host therefore *exports* them to a file,
 //! together with some settings, and *imports* them into the next process. The *holder* is the database
@@ -14,10 +15,14 @@
 //! 4. `begin_import` and `complete_import`: the next process gets the export, and becomes the holder.
 //! 5. `drop_export`: the export file is no longer needed.
 //!
-//! Aegis writes its secret store (the *vault*) to disk at each change, even if it never reads those files
-//! back. Their *write time* therefore shows when a process last changed a secret. The parameter `memory`
-//! holds that time and the running process (`run`). A `fence` identifies a period in which clients were
-//! shut out, and so could change no secret. A *model* is a kind of data, such as `vault` or `sql`.
+//! A carry is `Owed` while it has a debt. Otherwise it is `Held` if it has a holder, and `Vacant` if not.
+//! An export is *partial* if the holder is known to have secrets that it lacks, and *complete* otherwise.
+//!
+//! Aegis writes its secret store (the *vault*) to disk at each change, but only some versions and settings
+//! read those files back at a start. The files' *write time* shows when a process last changed a secret.
+//! The parameter `memory` holds that time and the running process (`run`). A `fence` identifies a period in
+//! which clients were shut out, and so could change no secret. A *model* is a kind of data, such as `vault`
+//! or `sql`.
 
 use std::collections::BTreeSet;
 
@@ -104,9 +109,9 @@ impl Carry {
         Ok(())
     }
 
-    /// Replaces this carry with `from_stop`, which the export at a stop by systemd has stored separately.
-    /// The unreported losses of both are kept: the certain ones (`lost`) and the possible ones
-    /// (`outdated`).
+    /// Replaces this carry with `from_stop`. When systemd stops the database, as at a reboot, the export
+    /// runs separately and stores its own carry, which is `from_stop`. The unreported losses of both
+    /// carries are kept: the certain ones (`lost`) and the possible ones (`outdated`).
     pub fn adopt(&mut self, from_stop: Self) {
         let earlier = std::mem::replace(self, from_stop);
         let Contents { lost, outdated, .. } = earlier.contents().clone();
@@ -123,8 +128,9 @@ impl Carry {
         let may_have_had_more = self.may_have_had_more(holder, memory, fence);
         let is_in_doubt = self.is_in_doubt() || may_have_had_more;
         if may_have_had_more {
-            // If the export was complete, only the changes since that export are in doubt. That does not
-            // apply if an open inquiry about an earlier holder already doubts more than recent changes.
+            // Record how much is in doubt, which `settle_as_lost` needs. After a complete export, only the
+            // changes since that export can be missing. But if the inquiry about an earlier holder is still
+            // open and more than such changes may be missing there, the wider doubt remains.
             let had_complete_export =
                 self.export().secrets > 0 && !self.contents().is_export_partial;
             let has_lost_more = self.is_in_doubt() && !self.contents().doubts_only_recent_changes;
@@ -145,9 +151,10 @@ impl Carry {
         let lacks_file_time =
             memory.is_in_use() || holder.written_unix_ms.or(memory.written_unix_ms).is_none();
         if self.export().secrets > 0 {
-            // If the write time is unusable and the export was made at a stop by systemd, decide by
-            // whether clients were changing secrets then. Otherwise the export has every secret if the
-            // vault is unchanged since the export, or if clients were shut out throughout.
+            // `at_stop` is set if the export was made while systemd was stopping the holder. Without a
+            // usable write time, such an export may lack a secret if clients were busy changing secrets, or
+            // if it is partial. In every other case, the export has all secrets if clients have been
+            // shut out since it was made, or if it is complete and the vault is unchanged.
             match holder.at_stop.filter(|_| lacks_file_time) {
                 Some(Activity::Busy) => true,
                 Some(Activity::Quiet) => self.contents().is_export_partial,
@@ -156,9 +163,9 @@ impl Carry {
                 }
             }
         } else if let Some(seen_unix_ms) = holder.written_unix_ms {
-            // No secret was exported, and the host saw that the holder had some. A crash can empty
-            // the vault's file, and the next process can replace it. The secrets therefore count as
-            // present unless the holder itself is known to have deleted them.
+            // No secret was exported, but the host had seen secrets in the holder. An empty vault does not
+            // prove that clients deleted them: a crash can empty the file, and the next process can replace
+            // it. Assume that the holder still had them, unless it is known to have deleted the last one.
             !memory.was_emptied_since(seen_unix_ms)
         } else {
             // No secret was exported, and the host saw none. The holder still had some if the vault was
@@ -167,9 +174,10 @@ impl Carry {
         }
     }
 
-    /// Like `note_exit`, outside a planned restart. A holder without a data directory loses all its
-    /// records, and no operator has accepted that, so this records the loss. If the export has secrets,
-    /// the `exportable` models are not recorded as lost, because the import restores them.
+    /// Like `note_exit`, for an exit outside a planned restart. A holder without a data directory loses all
+    /// its records, and no operator has accepted that, so this records the loss. `exportable` are the
+    /// models that an export saves. If the export has secrets, the import will restore those models, so
+    /// they are not recorded as lost.
     pub fn note_unplanned_exit(
         &mut self,
         memory: MemoryState,
@@ -196,12 +204,13 @@ impl Carry {
         Ok(())
     }
 
-    /// Ends the inquiry: the next process did not find the exited holder's secrets in the files. `models`
-    /// are the models to report.
+    /// Ends the inquiry: the next process did not find the exited holder's secrets in the files. Records
+    /// `models` as `lost`.
     ///
-    /// If the export was complete, they are reported only as possibly `outdated`, and not as `lost`. The
-    /// write time cannot prove that the export missed a change: a write during the export may have come
-    /// before that secret was read, and the next process's first write replaces the time.
+    /// If only the changes since a complete export were in doubt, records `models` as `outdated` instead,
+    /// which means that a loss is possible but not proven. A newer write time is no proof, for two reasons.
+    /// A secret that changed during the export may have been exported with its new value. And the next
+    /// process may have made that write.
     pub fn settle_as_lost(&mut self, models: BTreeSet<String>) -> Result<(), WrongState> {
         let is_only_possible = self.contents().doubts_only_recent_changes;
         self.end_inquiry(self.is_import_due())?;
@@ -242,8 +251,8 @@ impl Carry {
     }
 
     /// Records that an import into the running process begins. If `postpone_import` made that process the
-    /// holder and it has changed no secret since, it stops being the holder. The import's writes would
-    /// otherwise look like a client's changes.
+    /// holder and it has stored no secret of its own (`is_export_current`), it stops being the holder. The
+    /// import's writes to the vault would otherwise look like a client's changes to the holder's secrets.
     pub fn begin_import(&mut self, memory: MemoryState) {
         if self.holder().is_some_and(|it| it.awaits_import) && self.is_export_current(memory) {
             self.enter(self.debt(), None);

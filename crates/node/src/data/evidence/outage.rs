@@ -23,8 +23,8 @@ const REBOOT_MAX_MS: u64 = 300_000;
 /// A period in which neither the database nor a listener received the peers' writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
-    /// Approximately when the outage began: the time of the sample that detected it. If the daemon was
-    /// down too, this is when its next sample would have been due.
+    /// Approximately when the outage began. This is normally the time of the sample that detected it. If
+    /// the daemon was down too and missed samples, it is the time at which the first missed sample was due.
     due_unix_ms: u64,
 }
 
@@ -53,8 +53,8 @@ impl Outage {
     /// The outage must have begun with the host's shutdown, and no peer may have started noticeably
     /// before this node's database.
     pub fn is_shared_with_peers(self, reboot: SharedReboot) -> bool {
-        // The boot closely followed the previous daemon's last sample, and the outage began at about
-        // that sample.
+        // The outage began with the shutdown if the host booted soon after the previous daemon's last
+        // sample, and the outage began within one sampling interval of that sample.
         let began_with_shutdown = reboot.sampled_unix_ms < reboot.booted_unix_ms
             && reboot.booted_unix_ms <= reboot.sampled_unix_ms + REBOOT_MAX_MS
             && reboot.sampled_unix_ms.abs_diff(self.due_unix_ms) <= SAMPLE_GAP_MS;

@@ -1,9 +1,10 @@
 //! Finds the SQL tables whose renaming a restart would undo.
 //!
 //! Aegis saves a renamed table under its old name, so after a restart the table is missing under its new
-//! name. The module `unsaved` finds most such losses by comparing row counts. It misses a renamed table
-//! that is empty, or whose new name belongs to a stored table with equally many rows. For those cases it
-//! calls `suspects`, `confirm` and `add_to`, in that order.
+//! name. The module `unsaved` finds most such losses, because the files have fewer rows under that name
+//! than the running database. The counts agree, however, if the renamed table is empty, or if the files
+//! have another table with that name and equally many rows. To find these two cases, `unsaved` calls
+//! `suspects`, `confirm` and `add_to`, in that order.
 //!
 //! A *reading* holds the row counts that one binary reported, and fingerprints (hashes) of the rows of
 //! small tables. The reading `live` comes from the running database. The reading `trial` comes from a
@@ -15,9 +16,11 @@ use aegis_updates_model::plans::data_policy::SQL;
 use super::facts::Facts;
 use super::questions::{Question, Stop};
 
-/// Returns the live tables that seem to be stored under another name. Such a table is either empty and
-/// missing from `trial`, or `trial` has as many rows under its name but has its actual rows in another
-/// table.
+/// Returns the tables of `live` that seem to be stored under another name. There are two signs:
+///
+/// - The table is empty, and `trial` has no table of that name.
+/// - The table of that name in `trial` has equally many rows but different ones, and another table in
+///   `trial` has exactly the live table's rows.
 pub(super) fn suspects(live: &Reading, trial: &Reading) -> Vec<String> {
     let Some((live_tables, stored_tables)) = live.items(SQL).zip(trial.items(SQL)) else {
         return Vec::new();
@@ -41,14 +44,15 @@ pub(super) fn suspects(live: &Reading, trial: &Reading) -> Vec<String> {
     live_tables.keys().filter(seems_renamed).cloned().collect()
 }
 
-/// Returns those of the suspect `tables` that stay unchanged until the database has next saved its files.
-/// A table that changes is dropped, because recent writes of clients may explain why the files differ
-/// from it.
+/// Returns those of the suspect `tables` that no client changes until the database has next saved its
+/// files. If a table does change, the files may simply lag behind its recent writes, so it is no longer a
+/// suspect.
 ///
-/// This function performs no I/O. It needs two further readings of the live database: an immediate
-/// recount, and a count after the next save. If `facts` lacks one, it returns `Stop::Ask`. The host then
-/// takes that reading, adds it to `facts.answers` and runs the whole check again. After a save, the host
-/// also takes a new `trial` reading.
+/// This function needs two further readings of the live database: an immediate recount, and a count after
+/// the next save. It performs no I/O, and reads them from `facts`, which holds what the host has gathered
+/// so far. If one is missing, it returns `Stop::Ask`. The host then takes that reading and runs the whole
+/// check again. After a save, the host also takes a new `trial` reading, so a table that the save has
+/// stored correctly is no longer among `tables`.
 pub(super) fn confirm(
     facts: &Facts,
     live: &Reading,

@@ -1,8 +1,9 @@
 //! Copies the data directory of the stopped database, so that neither a restore nor the next binary can
 //! destroy the only instance of any record. An existing copy is never overwritten.
 //!
-//! The *live files* are those in the data directory. The *origin* is the last binary whose data was
-//! verified, and the *origin's copy* holds the files that it left.
+//! The *live files* are those in the data directory. The *origin* is the last state of the database that
+//! passed the data checks: a binary and the files that it left. To *restore* is to replace live files with
+//! those of a copy. `self.records` is the host's stored state for the data checks.
 //!
 //! | Kind of copy | Holds |
 //! |---|---|
@@ -10,10 +11,10 @@
 //! | `WholeDirectory` | The origin's files, if the update has `--back-up-data`. A rollback restores all of this copy |
 //! | `Replaced` | The files that a rollback, a restore or a retry is about to change |
 //!
-//! Before the copy, the host stores its decision on what to restore and start (`Pending`), with the
-//! copy's ID. If the daemon crashes, this step is repeated and reuses that copy. The copy still equals
-//! the live files, because the host lets no binary start while a decision is pending
-//! (`Records::delays_start_of`), unless an operator lifts that block by hand.
+//! Before it copies, the host stores its *pending decision* (`Pending`): what it will restore, and the ID
+//! of the new copy. If the daemon crashes, `save` runs again and reuses the copy with that ID. That copy
+//! still equals the live files, because the host lets no binary start while a decision is pending, unless
+//! an operator lifts that block by hand.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyKind, DataError, DataTask, Fence, Start, Storage};
@@ -35,11 +36,12 @@ pub enum Purpose<'a> {
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Records the `pending` decision, and copies the live files. Fails if the copy fails, unless
-    /// `is_optional` allows the start without it.
+    /// Records the `pending` decision, and copies the live files. A failed copy is an error, unless
+    /// `is_optional` allows the start without a copy.
     ///
-    /// Returns the copy, if one was made, and the current fence: the period in which clients are shut out.
-    /// While that fence lasts, the copy is known to hold every client's write.
+    /// Returns the copy's ID and the current *fence*, or `None` if no copy was made. A fence identifies a
+    /// period in which clients are shut out. As long as the same fence lasts, the copy is known to hold
+    /// every write of a client.
     pub(super) async fn save(
         &mut self,
         task: &DataTask,
@@ -48,15 +50,17 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<Option<(CopyId, Option<Fence>)>, DataError> {
         let restart = self.records.record_decision(task, pending.clone());
         let start = &pending.start;
-        // An irreversible update has no rollback that could use a copy.
+        // Without a data directory there is nothing to copy. An irreversible update has no rollback that
+        // could use a copy.
         if self.host.layout().storage != Storage::Directory || task.is_irreversible {
             return Ok(None);
         }
         // The binary that last ran on the files. The copy is labeled with it.
         let writer = restart.last_binary();
         let is_origin = restart.needs_origin_copy();
-        // If the live files are the origin's and their writer owns the `--back-up-data` copy, one copy
-        // serves both purposes.
+        // An update with `--back-up-data` needs a copy of its owner's files. If the live files are the
+        // origin's and that owner wrote them, the copy made here serves as the `--back-up-data` copy.
+        // Otherwise `ensure_whole_copy` provides it.
         let backup_id = match purpose {
             Purpose::BackedUpUpdate(id, owner) if is_origin && owner == writer => Some(id),
             Purpose::BackedUpUpdate(..) | Purpose::Rollback | Purpose::Other => None,
@@ -68,8 +72,8 @@ impl<H: DataHost> Step<'_, H> {
         // The ID is stored first, so that a repeat after a crash makes no second copy.
         self.records.reserve_copy(&id)?;
         self.store().await?;
-        // A restore of data that was converted for an older binary discards no records, so a start with
-        // only such restores still counts as a plain update.
+        // A plain update discards no records. It restores nothing, or only *converted* files, which hold
+        // the current records in a format that an older binary can read.
         let is_plain_update =
             !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());
         let kind = if backup_id == Some(&id) {
@@ -79,8 +83,8 @@ impl<H: DataHost> Step<'_, H> {
         } else {
             CopyKind::Replaced
         };
-        // Read the fence before the copy. One that is raised later would not prove that the copy is
-        // current.
+        // Read the fence before copying. A fence that began later would not rule out a client's write
+        // between the copy and that fence.
         let fence = self.host.fence();
         let mut saved = self.host.save(&id, kind, writer).await;
         // On a full disk, delete the copies that this restart does not need, and try once more.
@@ -88,6 +92,8 @@ impl<H: DataHost> Step<'_, H> {
         if is_disk_full && self.delete_spare(None).await? {
             saved = self.host.save(&id, kind, writer).await;
         }
+        // If this is the copy from before a change of binary, record that. A rollback may need the copy, so
+        // it is then not deleted before it expires.
         let precedes_update = kind != CopyKind::Replaced && task.target != writer;
         if saved.is_ok() && precedes_update {
             self.records.record_update_copy(Some(id.clone()));
@@ -99,9 +105,9 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Returns an unused ID for the copy. A `--back-up-data` copy gets `backup_id`. If `start` restores
-    /// such a copy, the copy of the replaced files gets an ID derived from the restored one. Any other
-    /// copy, or one whose ID is taken, gets the next number.
+    /// Returns an unused ID for the copy. A `--back-up-data` copy gets `backup_id`. If `start` restores a
+    /// `--back-up-data` copy named X, the new copy holds the files that X replaces, and is named
+    /// `replaced-X`. In any other case, or if that name is taken, the ID is the next free number.
     async fn allocate_id(
         &mut self,
         start: &Start,
@@ -117,8 +123,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(unused.unwrap_or(number))
     }
 
-    /// Makes the `--back-up-data` copy `id`, unless `save` or an earlier attempt has made it. A rollback
-    /// to the binary `owner` restores that copy. `owner` need not be the binary that ran last.
+    /// Makes sure that a `--back-up-data` copy exists for a rollback to the binary `owner`. Copies the live
+    /// files as `id`, unless `save` or an earlier attempt has done so. `owner` need not be the binary that
+    /// ran last.
     pub(super) async fn ensure_whole_copy(
         &mut self,
         id: &CopyId,
@@ -126,13 +133,13 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), DataError> {
         let kind = match whole_copy_of(self.host, owner).await? {
             Some(existing) if existing == *id => return Ok(()),
-            // `owner` already has a copy from an earlier plan. For example, an update from A to B made
-            // A's copy and failed, and a new plan now updates to C. The live files are B's, so a rollback
-            // to A must still restore the first copy.
+            // An earlier plan has already made a copy for `owner`, and a rollback must still use that copy.
+            // For example, an update from binary A to B made A's copy and failed, and a new plan now
+            // updates to C. The live files are then B's, and A may be unable to read them.
             //
-            // The live files are copied too, as `Replaced`, because they may be newer files of A. That
-            // happens if A has served again since its copy was made, and the cleanup
-            // (`retire_whole_copies`) has not deleted that outdated copy yet.
+            // The live files are still copied, as `Replaced`, and that copy is protected from deletion. If
+            // A has served again since the earlier plan, the live files have writes that A's old copy
+            // lacks.
             Some(_) => {
                 self.records.retain_replaced(id, self.host.unix_ms());
                 self.store().await?;
@@ -146,8 +153,10 @@ impl<H: DataHost> Step<'_, H> {
 
 /// Whether the start is safe without a new copy. That is so in two cases:
 ///
-/// - The start restores all of the origin's copy, which already holds every acknowledged write.
-/// - A rollback starts the binary that wrote the files, and replaces none of them.
+/// - The start restores every file from the copy of the origin's files, and that copy already holds every
+///   acknowledged write.
+/// - A rollback starts the binary that wrote the files, and restores none of them. No file is replaced or
+///   read by another binary.
 fn is_optional(task: &DataTask, writer: Digest, start: &Start) -> bool {
     let returns_to_writer = task.is_rollback && task.target == writer;
     start.returns_to_origin() || (returns_to_writer && start.restores.is_empty())

@@ -1,13 +1,15 @@
-//! The *outbox*: the findings of the data checks between planned restarts, such as a loss after a crash.
-//! It keeps them until they are in the *ledger*, the durable record from which the host reports to the
+//! The *outbox* holds what the data checks find between planned restarts, such as a loss after a crash. It
+//! keeps each finding until it is in the *ledger*, the durable file from which the host reports to the
 //! cluster.
 //!
-//! A check stores its findings here, in the same write as the state that they follow from. The host gets
-//! them from `delivery`, waits until the ledger has them on disk, and then calls `confirm_delivery`. If
-//! the daemon is killed in between, a finding is reported twice, but it is never lost.
+//! The outbox is part of `Records`, the stored state of the data checks. A check therefore saves its
+//! progress and its findings in one write. The host gets the findings from `delivery`, waits until the
+//! ledger has them on disk, and then calls `confirm_delivery`. If the daemon is killed in between, a
+//! finding is reported twice, but it is never lost.
 //!
-//! The losses of data that a process held only in memory, such as secrets, are delivered in the same way.
-//! They are stored in the *carry*, the record of the export and import of that data.
+//! `delivery` also returns the *memory losses*: lost data that a database process held only in memory, such
+//! as secrets. They are not stored in the outbox but in the *carry*, the part of `Records` that tracks the
+//! export of such data before a stop and its import afterwards.
 
 use aegis_updates_model::data::{Finding, LostData};
 use serde::{Deserialize, Serialize};
@@ -17,12 +19,14 @@ use super::Records;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Outbox {
-    /// The findings after an exit of the database.
+    /// What the check after an unplanned exit of the database has found.
     findings: Vec<Finding>,
-    /// The losses in files that were overwritten by a binary installed outside a plan. They are reported
-    /// only between plans, because a loss would pause the plan that replaces that binary.
+    /// The losses caused by a binary that was installed outside a plan, and that overwrote data files which
+    /// it could not read. They are reported only while no plan is active. A reported loss pauses the active
+    /// plan, which may be the one that replaces the faulty binary.
     overwritten: Vec<LostData>,
-    /// The replicated writes that were missed outside a plan. They are reported only between plans too.
+    /// The writes that peers replicated outside a plan, and that this node missed. These losses are also
+    /// reported only while no plan is active.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missed_writes: Vec<LostData>,
 }
@@ -30,9 +34,9 @@ pub(super) struct Outbox {
 /// The part of the outbox that the host reports at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// The findings after an exit, including its losses of stored records.
+    /// What the check after an unplanned exit has found, including any records lost from the data files.
     pub findings: Vec<Finding>,
-    /// The losses of data in memory, of overwritten files and of replicated writes.
+    /// All other losses: memory losses, overwritten files and missed replicated writes.
     pub losses: Vec<LostData>,
 }
 
@@ -66,11 +70,12 @@ impl Delivery {
 }
 
 impl Records {
-    /// Returns what the host must report now.
+    /// Returns what the host must report now. `is_between_plans` is true if no plan is active.
     pub fn delivery(&self, is_between_plans: bool) -> Delivery {
         let mut delivery = Delivery::default();
         delivery.findings.clone_from(&self.outbox.findings);
-        // During a planned restart, the check after that restart reports the losses of data in memory.
+        // Include the memory losses only if no planned restart is in progress. The check at the end of a
+        // planned restart reports them itself.
         if self.carry_between_restarts().is_some() {
             delivery.losses = self.memory_losses();
         }
@@ -89,15 +94,16 @@ impl Records {
         for losses in [&mut outbox.overwritten, &mut outbox.missed_writes] {
             losses.retain(|it| !delivered.losses.contains(it));
         }
-        // The carry can only clear all of its losses, so keep them if one was added since the delivery.
+        // The carry can only clear all of its losses at once. If it has gained a loss since `delivered` was
+        // made, clear none, so that the next delivery includes the new one.
         let memory_losses = self.memory_losses();
         if memory_losses.iter().all(|it| delivered.losses.contains(it)) {
             self.carry.clear_losses();
         }
     }
 
-    /// Returns the unreported losses of what a process held only in memory. The carry stores them, and
-    /// not the outbox, because the export at a shutdown runs separately and updates only the carry.
+    /// Returns the unreported memory losses. They are stored in the carry because the export at a host's
+    /// shutdown can find such a loss too, and that export can update only the carry.
     pub fn memory_losses(&self) -> Vec<LostData> {
         self.carry.losses()
     }
@@ -107,8 +113,8 @@ impl Records {
         self.outbox.findings.as_slice()
     }
 
-    /// Removes and returns the findings after an exit, so that the check after a planned restart can
-    /// report them with its own.
+    /// Removes and returns the findings about an unplanned exit, so that the check at the end of a planned
+    /// restart can report them together with its own findings.
     pub(crate) fn take_crash_findings(&mut self) -> Vec<Finding> {
         std::mem::take(&mut self.outbox.findings)
     }

@@ -1,10 +1,14 @@
-//! Every change to a `Restart`, the stored record of a database restart whose data is not verified yet.
-//! It is `Planned` until a binary is allowed to start, and `Started` from then on. A transition that
-//! returns `WrongState` has changed nothing. The usual order is:
+//! Every change to a `Restart`, which tracks a restart of the database until its data is verified. It is
+//! `Planned` until a binary is allowed to start, and `Started` from then on. It is part of `Records`, the
+//! host's stored state for the data checks. The plain noun "records" always means the database's rows and
+//! documents.
+//!
+//! A transition that returns `WrongState` has changed nothing. The usual order is:
 //!
 //! 1. `begin_attempt`: a *task* (an update, a retry or a rollback) is about to stop the database.
-//! 2. `record_decision`: the host has decided what to copy and restore while the database is down.
-//! 3. `record_start`: the data directory is copied, and the restores may begin.
+//! 2. `record_decision`: the database has stopped, and the host has decided which data files to *restore*,
+//!    that is, to replace with those of an earlier copy.
+//! 3. `record_start`: the host has copied the data directory, and the restores may begin.
 //! 4. `end_restores`: the restores have ended, and the task's binary (the *target*) may start.
 //! 5. `end_compared`: the procedure `verify` has compared the record counts with those from before the
 //!    restart, and accepts them. Otherwise `record_unverified` stores what is missing, and the next
@@ -12,13 +16,15 @@
 //!
 //! Terms:
 //!
-//! - The *origin* is the last verified state: the binary, its record counts (a *reading*) and its copy.
+//! - The *origin* is the last verified state: a binary, its record counts (a *reading*) and a copy of its
+//!   data files.
 //! - A *model* is a kind of data, such as `sql`. A *finding* is a result to report to the operator.
 //! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 //! - A *fence* identifies a period in which clients were shut out, so that none could write.
 //! - A *backup* is the copy that an update with `--back-up-data` makes. A rollback restores all of it.
-//! - A binary is *on its own files* if no other binary has written anything that they hold.
-//! - The *crash watch* is the record that tracks the database's process, to detect an unplanned exit.
+//! - A binary is *on its own files* if the data files hold nothing that another binary has written.
+//! - The *crash watch* tracks the database's process, to detect an unplanned exit.
+//! - The *ledger* is the durable file from which the host reports findings to the cluster.
 
 use std::collections::BTreeSet;
 
@@ -70,8 +76,8 @@ impl Restart {
         attempts
     }
 
-    /// Moves from `Planned` to `Started` for a binary that runs without a recorded decision. Such a
-    /// start has no consent, no fence and no restores.
+    /// Moves from `Planned` to `Started` for a binary that starts without going through `record_decision`
+    /// and `record_start`. Such a start has no consent, no fence and no restores.
     fn start_undecided(&mut self, binary: Digest, is_back_on_own_files: bool) {
         if let Self::Planned(attempts) = self {
             let started = Started {
@@ -104,7 +110,8 @@ impl Records {
     }
 
     /// Begins a restart from `origin`, or continues the one in progress. `is_running` states whether the
-    /// database is running, and `accepted` are the models that the task's consent covers.
+    /// database is running, and `accepted` are the models that the task's consent covers. Also clears the
+    /// stored reason why an earlier rollback was refused, if `task` makes that reason obsolete.
     pub fn begin_attempt(
         &mut self,
         task: &DataTask,
@@ -113,10 +120,11 @@ impl Records {
         mut accepted: BTreeSet<String>,
     ) {
         let mut restart = match self.restart.take() {
-            // Unverified data must never become the origin, or its losses would go unnoticed.
+            // An earlier attempt started a binary whose data is not verified. Keep that attempt's origin.
+            // With the unverified data as the new origin, any records that it lacks would go unnoticed.
             Some(started @ Restart::Started(..)) => started,
-            // The earlier attempt counted the database and then stopped it. No newer count is
-            // possible, so keep that one.
+            // An earlier attempt counted the records and then stopped the database. A stopped database
+            // cannot be counted again, so keep the earlier reading.
             Some(Restart::Planned(earlier)) if !is_running => {
                 origin.reading = earlier.origin.reading;
                 accepted.extend(earlier.accepted);
@@ -131,7 +139,8 @@ impl Records {
         (attempts.task, attempts.pending) = (task.clone(), None);
         attempts.accepted.extend(accepted);
         // Remember whether the plan accepts that this node misses replicated writes while it is down. An
-        // automatic rollback (`recovery`) has no consent of its own, so it keeps the plan's value.
+        // automatic rollback (`recovery`) has no consent of its own, so it leaves the plan's choice in
+        // place.
         if !task.policy.recovery {
             self.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
         }
@@ -139,8 +148,8 @@ impl Records {
         self.restart = Some(restart);
     }
 
-    /// Records that the database still ran at this time. It saves its data when it stops, so the host
-    /// expects to find a later save in the files.
+    /// Notes that the database was still running at `unix_ms`. A database saves its data when it stops, so
+    /// after the stop the host checks that the files were saved later than this time.
     pub(crate) fn expect_save(&mut self, unix_ms: u64) -> Result<(), WrongState> {
         self.attempts_mut()?.running_at_unix_ms = Some(unix_ms);
         Ok(())
@@ -166,8 +175,9 @@ impl Records {
         self.record_run_exit(unix_ms);
     }
 
-    /// Records the decision on what to copy, restore and start once the database has stopped. An
-    /// automatic recovery outside a plan does not call `begin_attempt`, so its restart begins here.
+    /// Stores the decision on what to restore before the start. The decision is *pending* until
+    /// `record_start`. If no restart is in progress, this begins one, because the host does not call
+    /// `begin_attempt` for an automatic recovery outside a plan.
     pub(crate) fn record_decision(&mut self, task: &DataTask, mut pending: Pending) -> &Restart {
         let origin = Origin::uncounted(self.writer.unwrap_or(task.target));
         let restart = self.restart.get_or_insert(Restart::planned(origin, task));
@@ -214,14 +224,14 @@ impl Records {
         if restart.needs_origin_copy() {
             attempts.origin.copy.clone_from(&saved);
         }
-        // The copies in `attempts.saved` cannot be deleted. If every file returns to the origin's copy,
-        // the new copy needs no such protection: it adds only what an unverified binary did while clients
-        // were shut out.
+        // List the new copy in `attempts.saved`, which protects it from deletion. That is unnecessary if
+        // this start restores every file from the origin's copy. The new copy then differs from the
+        // origin's only in what an unverified binary wrote while clients were shut out.
         let needed = saved.filter(|_| !start.returns_to_origin());
         attempts.saved.extend(needed.map(|(copy, _)| copy));
-        // The new start begins with an empty `missing` list. Remember the models in which the previous
-        // process lacked records, so that `verify` does not take a lower count in them for a client's
-        // deletion.
+        // `missing` lists the records that the previous process lacked, and the new start resets it. Keep
+        // the affected models in `suspect`. If their counts are still low, `verify` must then treat that as
+        // a loss, and not assume that a client has deleted the records.
         attempts.suspect.extend(models_of(restart.missing()));
         attempts.unchecked_since_unix_ms = None;
         if start.restores_backup {
@@ -236,7 +246,8 @@ impl Records {
             // abandoned restore, so that `verify` fails until the rollback is repeated.
             _ if start.restores_backup => LiveFiles::BackupAbandoned,
             new => LiveFiles::Unverified {
-                // A return to the origin undoes the earlier restores.
+                // `restores` lists all restores of this restart. Restoring every file from the origin's
+                // copy overwrites the results of the earlier ones.
                 restores: match start.returns_to_origin() {
                     true => new.to_vec(),
                     false => [restart.restores(), new].concat(),
@@ -257,12 +268,11 @@ impl Records {
     }
 
     /// Lets the binary that ran last start again on its own files. The restart stays open for `verify`,
-    /// because the stop may have lost records. Any pending decision was for another binary, and is
-    /// dropped.
+    /// because the stop may have lost records. Any pending decision was for another binary, and is dropped.
     ///
-    /// If the restart is `Started` already, it keeps the fence and the consent of that earlier start. A
-    /// newer fence would not prove that no client has written since that start's restores, and the
-    /// current task's consent may be for another binary.
+    /// If the restart is `Started` already, its fence and consent stay unchanged. `verify` needs to know
+    /// whether clients have been shut out since the earlier start, which a newer fence cannot show. The
+    /// current task's consent is not used, because the operator may have given it for another binary.
     pub(crate) fn record_same_binary_start(&mut self) -> Result<(), WrongState> {
         let restart = self.restart_mut()?;
         restart.attempts_mut().pending = None;
@@ -270,9 +280,10 @@ impl Records {
         Ok(())
     }
 
-    /// Forgets the restores from `copy`, which the host has skipped. A database with its own replication
-    /// log must not get older files, because it would lack entries that it has acknowledged. `verify`
-    /// then neither reports these restores nor expects the copy's records.
+    /// Forgets the restores from `copy` and their findings, so that `verify` neither reports them nor
+    /// expects the copy's records. The host calls this after it has skipped those restores for a database
+    /// with its own replication log, such as etcd. With older files, such a database would lack log entries
+    /// that it has acknowledged.
     pub(crate) fn cancel_restores_from(&mut self, copy: &CopyId) -> Result<(), WrongState> {
         let (attempts, started) = self.started_mut()?;
         match &mut started.files {
@@ -313,9 +324,10 @@ impl Records {
         }
     }
 
-    /// Drops the pending decision, and lets an operator delete `copy`, which was only partly restored.
-    /// Deleting it is how the operator chooses to keep the mixed files. The copy still does not expire
-    /// automatically.
+    /// Drops the pending decision, and removes the restart's protection from `copy`, so that an operator
+    /// can delete it. The host calls this after an incomplete restore of `copy` has left a mix of old and
+    /// new files. The operator can then either repeat the restore, or delete the copy to keep the mixed
+    /// files.
     pub(crate) fn release_copy(&mut self, copy: &CopyId) -> Result<(), WrongState> {
         let attempts = self.attempts_mut()?;
         attempts.pending = None;
@@ -340,8 +352,8 @@ impl Records {
         }
     }
 
-    /// Records the origin's count, if it could only be obtained by running a binary on the origin's
-    /// copy.
+    /// Stores the origin's reading, with which `verify` compares. If the origin was not counted before the
+    /// stop, the host has obtained this reading by running a binary on the origin's copy.
     pub(crate) fn record_origin_reading(
         &mut self,
         reading: Option<(Reading, Option<Fence>)>,
@@ -350,9 +362,10 @@ impl Records {
         Ok(())
     }
 
-    /// Forgets the origin's copy, which no longer exists, and adds a finding about the check that must be
-    /// skipped. If the origin was counted, only the examination of its files is skipped (`NotSurveyed`).
-    /// Otherwise the records cannot be compared either (`NotCompared`).
+    /// Forgets the origin's copy, because it no longer exists on disk. Adds a finding that names the check
+    /// which cannot run without it. If the origin has a reading, the record counts can still be compared,
+    /// and only the check of the files that belong to no model is skipped (`NotSurveyed`). Without a
+    /// reading, the counts cannot be compared either (`NotCompared`).
     pub(crate) fn forget_origin_copy(&mut self) -> Result<(), WrongState> {
         let attempts = self.attempts_mut()?;
         let (copy, _) = attempts
@@ -368,9 +381,9 @@ impl Records {
         Ok(())
     }
 
-    /// Records that `binary` has run without passing `verify`, and the records that it is known to lack.
-    /// The restart becomes `Started` even if the binary ran without a decision, so that the next attempt
-    /// does not take these unverified files as its origin.
+    /// Notes that `binary` has run without passing `verify`. `missing` are the records that it is known to
+    /// lack. A restart that is still `Planned` becomes `Started`, so that the next attempt does not take
+    /// the unverified files as its origin.
     pub fn record_unverified(
         &mut self,
         binary: Digest,
@@ -389,11 +402,13 @@ impl Records {
         Ok(now_ms.abs_diff(*since.get_or_insert(now_ms)))
     }
 
-    /// Ends the restart, and records `binary` as verified. Returns the findings to report, including
-    /// earlier losses that may not have reached the ledger.
+    /// Ends the restart, and stores `binary` as the verified writer of the data files. Returns the findings
+    /// to report, including earlier losses that may not have reached the ledger.
     pub(crate) fn end_restart(&mut self, binary: Digest) -> Vec<Finding> {
         let mut findings = self.unreported.clone();
         if let Some(ended) = self.restart.take() {
+            // Update two warnings that the restart may have made obsolete: that a rollback was refused, and
+            // that a binary installed outside a plan cannot read some data files.
             self.clear_refusal(ended.task(), binary);
             self.settle_replacement(&ended, binary);
             findings.extend_from_slice(&ended.attempts().findings);
@@ -403,14 +418,18 @@ impl Records {
         // Keep a watch that has recorded a real crash, because the data must still be checked for that
         // crash.
         self.crash_watch.take_if(|it| !it.has_crashed());
-        // What trials have shown about the previous change of binary no longer applies.
+        // `readable` and `cleared` cache the results of testing the previous change of binary on a copy of
+        // the data. They do not apply to the next change.
         (self.writer, self.readable, self.file_history.cleared) = (Some(binary), None, None);
         findings
     }
 
-    /// Like `end_restart`, after `verify` has compared the counts. `reading` is the count under `binary`.
-    /// `findings` must include any lost secrets, because this clears those losses from `carry`, the
-    /// record of the secrets' export. All losses stay in `unreported` until the host's ledger has them.
+    /// Like `end_restart`, after `verify` has compared the counts. Stores `reading`, the counts that
+    /// `binary` reported, as the latest reading. All losses among the findings stay in `unreported` until
+    /// the ledger has them.
+    ///
+    /// This also clears the losses in `carry`, which tracks the export and import of the secrets. The
+    /// caller must therefore have included those losses in `findings`.
     pub(crate) fn end_compared(
         &mut self,
         binary: Digest,
@@ -421,6 +440,7 @@ impl Records {
         self.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
         self.carry.clear_losses();
         if let Some(reading) = &reading {
+            // If a binary could not read some data files, check whether `binary` reads them now.
             self.review_unread(binary, reading);
         }
         self.last_reading = reading;
