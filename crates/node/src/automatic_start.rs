@@ -1,9 +1,9 @@
 //! Chooses the binary that the built-in supervisor starts after a crash or a reboot.
 //!
 //! An automatic start has no data checks. If the installed file was replaced by hand, the new binary
-//! may be unable to read the data. The supervisor therefore starts the installed file only if it knows
-//! that binary. If the file is unknown or missing, the supervisor falls back to its saved copy of the
-//! binary that last opened the data.
+//! may be unable to read the data. The supervisor therefore starts the installed file only if the daemon
+//! permits that binary, or the supervisor itself started it last. Otherwise, or if the file is missing, the
+//! supervisor falls back to its saved copy of the binary that last opened the data.
 
 use aegis_updates_model::base::digest::Digest;
 
@@ -35,8 +35,9 @@ pub fn choose(
     if installed.is_some_and(|it| allowed.contains(&it) || last_started == Some(it)) {
         return Choice::Installed;
     }
-    // The start lock works by making the installed file non-executable, so it needs no check above. A
-    // saved binary would bypass the lock, and could start on partly restored data.
+    // The start lock removes the installed file's execute permission, so `Installed` is safe even under the
+    // lock: that start just fails. A saved binary is still executable, and could start on partly restored
+    // data.
     if is_locked {
         return Choice::Wait;
     }

@@ -5,8 +5,9 @@
 //! An update *stages* (downloads) a release, *prepares* it as a verified file next to the install path,
 //! and *swaps* it in by renaming that file. A binary is identified by its `Digest`.
 //!
-//! The model matches the real executor on a host with a single binary, the built-in supervisor, no
-//! peers and no data checks. `tests/host/model_contract.rs` compares the two.
+//! `HostModel` behaves like the *executor*, the code that performs effects on a real host, if that host has
+//! a single binary, the built-in supervisor, no peers and no data checks. `tests/host/model_contract.rs`
+//! compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,7 @@ pub struct HostModel<P = Digest> {
     pub locked: bool,
     /// The binary next to the install path, ready to be swapped in.
     pub prepared: Option<Digest>,
-    /// The current daemon process has verified `prepared`.
+    /// The daemon has checked the digest of the `prepared` file since the daemon last started.
     pub verified: bool,
     /// The downloaded releases.
     pub staged: BTreeSet<Digest>,
@@ -52,7 +53,7 @@ pub struct HostModel<P = Digest> {
     pub running: Option<P>,
     /// The ID of the latest process. Processes are numbered from 1.
     pub pid: u32,
-    /// The supervisor starts the database if it is down.
+    /// The supervisor would start the database if it were down. `Stop` clears this, and `Start` sets it.
     pub supervised: bool,
     /// `Drain` has run and `Undrain` has not. Restarting the database does not change this.
     pub drained: bool,
@@ -66,7 +67,8 @@ impl HostModel {
         host
     }
 
-    /// Runs a whole effect. `now_ms` is the host's boot clock.
+    /// Runs a whole effect, with a process that stops or starts instantly. `now_ms` is the time since the
+    /// host booted. It decides whether the permit for a `Swap` has expired.
     pub fn apply(&mut self, effect: &Effect, now_ms: u64) -> Result<EffectOutput, Failure> {
         self.begin(effect, now_ms)?;
         match effect {
@@ -104,8 +106,8 @@ impl<P: ModelProcess> HostModel<P> {
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn begin(&mut self, effect: &Effect, now_ms: u64) -> Result<(), Failure> {
         match *effect {
-            // `Stage` (for an update) and `CheckBackup` (for a rollback) both prepare the binary early,
-            // to shorten the drain.
+            // An update begins with `Stage`, and a rollback with `CheckBackup`. Both also prepare the
+            // binary, so that this need not happen while the node is drained.
             Effect::Stage { ref target, .. } => {
                 self.staged.insert(target.digest);
                 self.prepare(target.digest, BinarySource::Staged)?;
@@ -137,7 +139,7 @@ impl<P: ModelProcess> HostModel<P> {
                     return Err(Failure::new(Permanent, "another binary is installed"));
                 }
             }
-            // These effects change nothing that the model tracks.
+            // These effects change nothing that `HostModel` tracks.
             Effect::WaitDrained { .. }
             | Effect::Flush { .. }
             | Effect::Data(_)
@@ -147,7 +149,8 @@ impl<P: ModelProcess> HostModel<P> {
         Ok(())
     }
 
-    /// Returns the result of an effect for which `begin` has succeeded.
+    /// Returns the result of an effect for which `begin` has succeeded. Only a `Start` can still fail, if
+    /// the requested binary is not running now.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn finish(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
         match *effect {
@@ -199,8 +202,9 @@ impl<P: ModelProcess> HostModel<P> {
         self.running.as_ref().map(P::digest)
     }
 
-    /// Saves the current binary for a rollback, unless `digest` is already saved. If the current binary
-    /// is not `digest`, this saves it anyway and then fails, as the executor does.
+    /// Saves the binary `digest` for a rollback, unless it is already saved. The source is the running
+    /// binary or, if none runs, the installed one. If that turns out not to be `digest`, it is saved under
+    /// its own digest and the effect fails, as in the executor.
     fn back_up(&mut self, digest: Digest) -> Result<(), Failure> {
         if !self.backups.contains(&digest) {
             let current = self.running_digest().unwrap_or(self.installed);
@@ -212,13 +216,13 @@ impl<P: ModelProcess> HostModel<P> {
         Ok(())
     }
 
-    /// Copies the binary `digest` next to the install path, and verifies it. As in the executor, a
-    /// failed copy has already removed the file that was prepared before.
+    /// Copies the binary `digest` next to the install path, and verifies it. As in the executor, the
+    /// previously prepared file is removed first, so it is gone even if the copy then fails.
     fn prepare(&mut self, digest: Digest, from: BinarySource) -> Result<(), Failure> {
         if self.prepared != Some(digest) {
             self.verified = false;
             let source = match from {
-                // The executor falls back from either directory to the other.
+                // The executor looks in both the downloads and the saved binaries, whichever was asked for.
                 BinarySource::Staged | BinarySource::Backup => self
                     .staged
                     .get(&digest)
@@ -239,11 +243,12 @@ impl<P: ModelProcess> HostModel<P> {
         Ok(())
     }
 
-    /// Installs the prepared binary, with the start lock if `locked`. Fails if the restart permit
-    /// `is_expired`.
+    /// Installs the prepared binary, with the start lock if `locked`. Fails if `digest` is not prepared, or
+    /// if the leader's permit for the restart has expired (`is_expired`).
     ///
-    /// If `digest` is already installed, this succeeds without a change, unless a verified file with
-    /// that digest is prepared. That file is then swapped in as usual.
+    /// A daemon that restarts during a swap repeats it, although the rename may already have happened. If
+    /// the daemon has no verified file to rename and `digest` is already installed, this therefore succeeds
+    /// without a change.
     fn swap(&mut self, digest: Digest, is_expired: bool, locked: bool) -> Result<(), Failure> {
         let is_prepared = self.prepared == Some(digest);
         if self.installed == digest && !(is_prepared && self.verified) {

@@ -15,7 +15,7 @@ use super::Executor;
 
 /// Reading the cause delays the probe, so one read may take at most this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// While the database stays down, a cause that was found is reused for this long before the next read.
+/// While the database stays down, the tracker reuses a known cause for this long before it reads it again.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a cause is reported after the database is running again.
 const CAUSE_LIFETIME: Duration = Duration::from_secs(60);
@@ -81,9 +81,10 @@ impl CrashTracker {
 }
 
 impl Executor {
-    /// Describes why the database is down, and saves an excerpt of its log with secrets redacted. The
-    /// lines are saved now because, after a rollback, the previous binary's output would bury them in the
-    /// log.
+    /// Returns why the database is down, according to its process manager. Also saves the end of the
+    /// database's log on this host, with secrets redacted, and adds a pointer to that excerpt to the
+    /// result. The excerpt is saved now because, after a rollback, the previous binary's output would bury
+    /// those lines.
     pub(super) async fn describe_failure(&self) -> Option<String> {
         let report = self.process.describe_failure().await;
         let log = self.redact(report.log.join("\n"));

@@ -1,8 +1,9 @@
 //! Runs a *trial*, which shows what database binaries would do to the data, without touching it. Each
 //! *step* starts one binary on the same scratch copy, and counts the records that the binary finds.
 //!
-//! This file is the outer half, in the root helper. It makes the copy, runs this program again in
-//! private namespaces (`sandbox`), and removes the copy. `trial_steps` is the half that runs inside.
+//! This file is the outer half, in the root helper. It makes the scratch copy, runs this program again in
+//! private namespaces (`sandbox`), and removes that copy. `trial_steps` is the half that runs inside. The
+//! scratch copy is made in the *store*, the directory that also holds the copies saved for rollbacks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -43,7 +44,8 @@ pub struct TrialJob {
     /// is killed, because no later step reads its files.
     #[serde(default)]
     pub stops_last: bool,
-    /// A model that the trial's only step exports, in a form that an older binary can read.
+    /// Set if a rollback needs one model converted to an older binary's format. The trial then has one
+    /// step, which *exports* the model: it writes the model's records to new files in that format.
     #[serde(default)]
     pub conversion: Option<Conversion>,
     /// The step whose restart is timed, for a forecast of the real restart's duration.
@@ -75,9 +77,12 @@ pub struct Step {
     pub launch: Launch,
 }
 
-/// Copies the data, runs the steps inside the namespaces, and removes the copy. Also saves a requested
-/// export, and adds to the outcome how long a real copy would take and which models were copied
-/// incompletely. The trial is cancelled once `is_wanted` returns false.
+/// Makes the scratch copy, runs the steps inside the namespaces, and removes the copy. Fails if the host
+/// lacks the disk space or the memory for that, or once `is_wanted` returns false.
+///
+/// If `trial.conversion` is set, this moves the export into the store. It also adds two facts to the
+/// outcome: which models were copied incompletely, and how long a real restart would spend copying the
+/// data.
 pub(crate) async fn run(
     trial: &TrialJob,
     adapter: &Adapter,
@@ -86,12 +91,15 @@ pub(crate) async fn run(
     if trial.is_background {
         aegis_updates_host_os::background::lower_priority();
     }
-    // A trial that needs no data gets an empty directory in the sandbox.
+    // A caller that only tests whether a binary starts names `EMPTY_DATA_DIR`, which exists only in the
+    // sandbox. There is nothing to copy then.
     if trial.location.path == Path::new(sandbox::EMPTY_DATA_DIR) {
         return enter_namespaces().await;
     }
     let data = trial.location.open()?;
     let store = trial.location.store(&data)?;
+    // Check that the scratch copy fits on the disk. `_room` is a lock that is held until the copy is
+    // removed.
     let _room = reserve_scratch(&data, &store, trial.is_background, &is_wanted)?;
     // Refuse to run if a second database would not fit in memory. If the live database's memory use is
     // unknown, the size of its files is the estimate.
@@ -132,15 +140,18 @@ pub(crate) async fn run(
         }
         (outcome, _) => outcome,
     };
-    // A killed binary can still be writing for a moment.
+    // A killed binary can still be writing for a moment, so a failed removal is tried once more.
     if store.remove_scratch().is_err() {
         sleep(Duration::from_secs(1)).await;
         store.remove_scratch()?;
     }
-    // The live database kept writing during the copy. A file is *torn* if its copy may be incomplete, so
-    // a failure to read it says nothing about the binary. That includes a file that was copied empty and
-    // has been written since: the database had truncated it in order to rewrite it. The outcome names the
-    // models of the torn files, and leaves out `OTHER_FILES`, which stands for the files of no model.
+    // The live database may have written while its files were copied. A file whose copy may be incomplete
+    // is *torn*, and a binary that cannot read it is not at fault. Besides the files in `copied.torn`, a
+    // file is torn if it was copied empty and has been written since, because the database had then
+    // truncated it in order to rewrite it.
+    //
+    // The outcome lists the model of each torn file. Files that belong to no model (`OTHER_FILES`) are left
+    // out.
     let was_rewritten = |path: &&PathBuf| {
         let now = data.inspect(path).ok().flatten();
         now.is_some_and(|now| now.len() > 0 || now.modified().is_ok_and(|at| at > copied_at))
@@ -178,7 +189,8 @@ async fn enter_namespaces() -> Result<TrialOutcome, DataError> {
     let mut child = command
         .spawn()
         .map_err(|error| DataError::unavailable(format!("cannot run unshare: {error}")))?;
-    // Keep standard input open. The isolated process exits when it closes.
+    // The child exits when its standard input closes, so that it cannot outlive this process. Keep the pipe
+    // open until the child has finished.
     let _lifeline = child.stdin.take();
     let output = child.wait_with_output().await.map_err(failed)?;
     if let Ok(outcome) = serde_json::from_slice(&output.stdout) {

@@ -1,13 +1,15 @@
-//! Periodically deletes the files that the data checks have kept for a rollback or a repair, once
-//! they expire.
+//! Deletes the files that the host has kept for a rollback or a repair, once they are seven days old.
 //!
 //! | Files | What they are |
 //! |---|---|
 //! | Copies | The data directory as it was at a restart. The directory that holds them is the *store* |
 //! | Undelivered statements | Writes from peers that were stored during an outage, and could not be replayed |
 //!
-//! Their age is the sum of the intervals between the checks, so a jump of the clock cannot expire them.
-//! Once per daemon start, this module also has the store moved out of the data directory.
+//! A *sweep* runs every ten minutes. It adds that interval to the age of the files, and deletes those that
+//! have expired. An age is never computed from dates, so a jump of the clock cannot expire a file.
+//!
+//! The module has two smaller jobs. Once per daemon start, it has the store moved out of the data
+//! directory. It also remembers whether the store is empty, for the code that lists the copies.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -24,7 +26,7 @@ use super::Protector;
 use super::session::Session;
 use super::statement_expiry::{self, StatementAge};
 
-/// The least time between two checks for expired copies. Each ages the copies by exactly this much.
+/// The least time between two sweeps. Each sweep ages the files by exactly this much.
 const EXPIRY_INTERVAL_MS: u64 = 600_000;
 
 /// What the daemon keeps in memory between two calls of `run_pass`.
@@ -32,11 +34,11 @@ const EXPIRY_INTERVAL_MS: u64 = 600_000;
 pub(super) struct CopyUpkeep {
     /// `move_store` has run since the daemon started.
     is_store_checked: AtomicBool,
-    /// When the last check for expired files ended, or else when the first pass ran.
+    /// When the last sweep ended. Before the first sweep, it is the time of the first call of `run_pass`.
     aged_at: Mutex<Option<Instant>>,
-    /// The path of the data directory, while its store is known to be empty. The daemon's sandbox can
-    /// hide the store, so the daemon must otherwise start the root helper to confirm each empty
-    /// listing.
+    /// The path of the data directory, if the last listing of its store found no copies. The daemon's
+    /// sandbox can hide the store, which then looks empty, so the daemon starts the root helper to confirm
+    /// an empty listing. This field saves it from repeating that for every listing.
     without_copies: Mutex<Option<PathBuf>>,
 }
 
@@ -50,10 +52,10 @@ impl CopyUpkeep {
         *self.without_copies.locked() = data_dir;
     }
 
-    /// Does the work that is due. Called every second.
+    /// Calls `move_store` if it has not run yet, and sweeps if a sweep is due. Called every second.
     ///
-    /// The work needs a `Session`, which holds the lock of the data checks. If another step has that
-    /// lock, the work is left to a later pass.
+    /// Both need a `Session`, which locks the stored state of the data checks. If another task has that
+    /// lock, for example to verify a restart, the work is left to a later call.
     pub(crate) async fn run_pass(&self, protector: &Protector) {
         if !self.is_store_checked.load(Ordering::Relaxed)
             && let Ok(Some(session)) = Session::try_begin(protector).await
@@ -77,10 +79,10 @@ impl CopyUpkeep {
     }
 }
 
-/// Ages the statements and the copies by one interval, and deletes those that have expired.
+/// Performs a sweep: ages the statements and the copies by one interval, and deletes the expired ones.
 ///
-/// Nothing is deleted while a plan may be active or the node is failing (it is unhealthy or awaits its
-/// rollback), because a rollback or a repair may then need the files.
+/// A rollback or a repair may still need the files, so nothing is deleted if a plan is active, if the
+/// cluster state is unknown, or if the node is failing (it is unhealthy or awaits its rollback).
 async fn expire_all(mut session: Session<'_>) -> Result<(), DataError> {
     let cluster_state = session.site.link.applied();
     let may_have_plan = cluster_state.is_none_or(|it| it.is_plan_active);
@@ -95,8 +97,8 @@ async fn expire_all(mut session: Session<'_>) -> Result<(), DataError> {
 async fn expire_statements(session: &mut Session<'_>, are_needed: bool) -> Result<(), DataError> {
     let control = session.site.control();
     let paths = run_blocking(move || control.undelivered()).await?;
-    // The statements are the only copy of the lost writes, so they do not age while that loss still
-    // awaits an operator's acknowledgement.
+    // If the node has lost writes and no operator has acknowledged that yet, the statements are the only
+    // record of those writes. Their age is reset until the acknowledgement, so that they cannot expire.
     let age = match session.protector.has_lost_writes() {
         true => None,
         false => StatementAge::next(session.state.statement_age, &paths, EXPIRY_INTERVAL_MS),
@@ -117,8 +119,8 @@ async fn move_store(session: &Session<'_>) {
     };
     let path = location.path.clone();
     let is_inside = run_blocking(move || CopyStore::open(&path).map(|it| it.is_in_data_dir()));
-    // The daemon's sandbox may hide the directory. The helper then has to check, unless the database
-    // has never run and so has no copies.
+    // If the daemon's sandbox hides the data directory, `is_inside` fails, and the helper is started to
+    // find out. That is needless if the database has never run, because there are no copies then.
     let has_run = session.state.last_launch().is_some();
     if is_inside.await.unwrap_or(has_run) {
         session.site.helper.tidy_store(location);

@@ -1,9 +1,12 @@
 //! Classifies the database's files after its process has exited, as evidence of whether data was lost.
 //!
-//! A *run* is one database process, from its start to its exit. A *model* is a kind of data, such as
-//! `sql`, with its own files. Aegis rewrites a file in place at each write, so a crash can leave it empty
-//! or cut off (*torn*). The next run starts without complaint and overwrites the file. A file's
-//! modification time tells which run wrote it.
+//! A *run* is one database process, from its start to its exit. A *model* is a kind of data, such as `sql`,
+//! with its own files. Aegis rewrites a file in place at each write, so a crash can leave the file without
+//! bytes or cut off (*torn*). The next run starts without complaint and overwrites it.
+//!
+//! The host therefore lists the files after an exit, and uses each file's modification time to tell which
+//! run wrote it. If the next run has fewer records, `ExitFiles` helps to tell a loss from a deletion: a
+//! torn file points to a loss, and a valid but empty file to a client that deleted the records.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,7 +25,8 @@ pub struct ModelFile {
 pub enum FileState {
     /// It has no bytes, or is cut off.
     Torn,
-    /// It is valid, but too small to hold a record. Every directory also has this state.
+    /// It is valid, but too small to hold a record. A directory always has this state, whatever it
+    /// contains.
     Empty,
     /// It is valid, and large enough to hold records.
     Filled,
@@ -43,8 +47,11 @@ pub struct ExitFiles {
 }
 
 impl ExitFiles {
-    /// Groups the models of `files`. `run_unix_ms` lasts from the host's last count of the exited run's
-    /// records to the start of the next run. Files from before that count are ignored.
+    /// Groups the models of `files` by who wrote each file, and by its state.
+    ///
+    /// `run_unix_ms` begins when the host last counted the exited run's records, and ends when the next run
+    /// started. A file that was modified in that period is from the exited run, and a later one is from the
+    /// next run. An earlier file is ignored, because it has not changed since the count.
     pub fn of(files: impl IntoIterator<Item = ModelFile>, run_unix_ms: &Range<u64>) -> Self {
         let mut groups = Self::default();
         for file in files {
@@ -57,6 +64,7 @@ impl ExitFiles {
         groups
     }
 
+    /// Adds the model of a file that the exited run wrote to the groups that match the file's state.
     fn add_left_by_run(&mut self, file: ModelFile) {
         if file.state == FileState::Filled {
             self.filled.insert(file.model.clone());

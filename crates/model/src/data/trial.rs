@@ -27,6 +27,7 @@ pub enum Files {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Trial {
     pub files: Files,
+    /// The binaries to start, in order, each identified by the hash of its file.
     pub binaries: Vec<Digest>,
     /// The models whose records the first two binaries must hash as well as count. The hashes reveal values
     /// that differ between the two binaries although the counts are equal.
@@ -45,8 +46,8 @@ pub struct TrialOutcome {
     /// The models whose files the live database changed during every attempt to copy them. Their scratch
     /// copy may be inconsistent, so their counts prove nothing.
     pub torn: BTreeSet<String>,
-    /// For each binary that was stopped cleanly, a listing of the files that it left which belong to no
-    /// model.
+    /// One entry for each binary that was stopped cleanly. It lists the files in the data directory that
+    /// belong to no model, as they were after that stop. Record counts do not cover those files.
     #[serde(default)]
     pub stops: Vec<OtherFiles>,
     /// How long the parts of a restart took, if the trial was asked to time them.
@@ -58,7 +59,9 @@ pub struct TrialOutcome {
     pub log: Vec<String>,
 }
 
-/// The request to export one model into a new copy, in a form that an older binary reads.
+/// The request to convert one model for a rollback, if the older binary cannot read the newer one's files.
+/// The host exports the model's records in the older format, and saves them as the new copy `copy`, which
+/// the rollback then restores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversion {
     pub model: String,

@@ -6,7 +6,8 @@
 //! 1. Before the restart, `refuse_old_version` checks the minimum version that the database reports.
 //! 2. Not every database reports a minimum. The host therefore records the binary that worked before
 //!    the rollback (the *working binary*), and `drive` reinstalls it if the target fails to start. This
-//!    is the *fallback*. It also runs if the data checks refuse the rollback after the stop.
+//!    is the *fallback*. It also runs if the data checks find, after the database has stopped, that the
+//!    target would lose data, and refuse to start it.
 //!
 //! The *work* is the host's progress on its current intent, and the work's *answer* is its final
 //! result.
@@ -28,8 +29,12 @@ use super::{data_checks, failure, restore};
 /// How long to wait for the database to report its minimum version.
 const MIN_VERSION_TIMEOUT: Millis = Millis::seconds(10);
 
-/// Fails the work if `target` is not known to be able to run in the database's group. Returns `None` if
-/// the work may continue. A restore from a backup is exempt, because it replaces the group's state.
+/// Fails the work if `target` is below the minimum version that the database reports. If the minimum cannot
+/// be read before a downgrade, this waits for `MIN_VERSION_TIMEOUT` and then fails the work too. Returns
+/// `None` if the work may continue.
+///
+/// The check is skipped if the database does not respond, because it can report nothing then. It is also
+/// skipped if the work restores a database backup, because that replaces the group's state.
 pub(super) fn refuse_old_version(
     context: &mut StepContext,
     work: &Work,
@@ -66,8 +71,8 @@ pub(super) fn refuse_old_version(
     Some(failure::fail(context, step, class, detail))
 }
 
-/// Records the running binary before a rollback replaces it, if it works: it responds, has not
-/// crashed, and is not suspected of losing data.
+/// Records the running binary as the working binary, before a rollback replaces it. Records none unless
+/// both `is_working` and `is_reversible` hold.
 pub(super) fn record_working_binary(context: &mut StepContext, work: &Work) {
     let digest = match &context.memory.probe {
         Some(probe) if is_working(context, probe) && is_reversible(context, work) => {
@@ -78,15 +83,16 @@ pub(super) fn record_working_binary(context: &mut StepContext, work: &Work) {
     context.update_work(|work| work.restart.working_binary = digest);
 }
 
+/// Whether the database responds, has not crashed, and has no data check that is pending or has failed.
 fn is_working(context: &StepContext, probe: &HealthProbe) -> bool {
     probe.responds()
         && !context.memory.has_crashed(probe)
         && !data_checks::is_comparison_due(context)
 }
 
-/// Records the stopped binary as the working binary, after the data checks have refused to start the
-/// rollback's target. Only the stopped binary reads all the data, so it is started again even if it was
-/// unhealthy.
+/// Records the binary that was just stopped as the working binary, after the data checks have refused to
+/// start the target. The target would lose data that the stopped binary can read, so the stopped binary is
+/// started again even if it was unhealthy.
 pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
     let digest = work
         .restart
@@ -95,15 +101,18 @@ pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
     context.update_work(|work| work.restart.working_binary = digest);
 }
 
-/// Whether the work is a rollback that the host may undo on its own. It may not in a hard fork, where
-/// all nodes must run one version, or if a database backup is restored (`is_independent` covers both).
-/// A rollback that restores a copy of the whole data directory also discards the data that the working
-/// binary needs.
+/// Whether the work is a rollback that the host may undo without an operator. Three cases rule that out:
+///
+/// - The plan is a hard fork, in which all nodes must run one version (`is_independent`).
+/// - The rollback restores a database backup, which replaces the working binary's data (`is_independent`).
+/// - The host has a copy of the whole data directory (`data_copy`). A rollback restores that copy, which
+///   replaces the working binary's data too.
 const fn is_reversible(context: &StepContext, work: &Work) -> bool {
     work.is_rollback() && work.is_independent() && context.ledger.data_copy.is_none()
 }
 
-/// Returns the working binary, if the rollback target has since failed to start or to become healthy.
+/// Returns the working binary, if the rollback has gone as far as the restart (`past_commit_point`), and
+/// the target has then failed to start or to become healthy.
 pub(super) fn binary(context: &StepContext) -> Option<Digest> {
     let work = context.work()?;
     let has_target_failed = matches!(
@@ -118,18 +127,18 @@ pub(super) fn binary(context: &StepContext) -> Option<Digest> {
         .filter(|_| work.past_commit_point && has_target_failed)
 }
 
-/// Reinstalls the working binary, once, while the rollback target does not respond. Returns `None` if
-/// there is nothing to do now.
+/// Starts the fallback if the rollback has failed and its target does not respond. Forgets the working
+/// binary once the fallback is no longer needed. Returns `None` if there is nothing to do now.
 pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let digest = binary(context)?;
     let probe = context.memory.probe.clone()?;
     let target = context.work()?.target_digest()?;
+    // There is nothing to undo unless the target is installed, and differs from the working binary.
     if probe.database.installed != Some(target) || digest == target {
         return None;
     }
-    // The fallback ends if the target is healthy after all. It also ends once this daemon has attempted
-    // it for the current intent, which `IsolatedRecovery::Restored` records whether or not it
-    // succeeded.
+    // The fallback is not needed if the target has become healthy after all. It is also attempted only once
+    // per intent (`newest_generation`). `Restored` means that the attempt has ended, even if it failed.
     let has_started = probe.database.healthy && probe.database.digest == Some(target);
     let was_attempted = context.memory.recovery.fallback_for
         == Some(context.ledger.newest_generation)
@@ -147,8 +156,9 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
         return None;
     }
     context.memory.recovery.fallback_for = Some(context.ledger.newest_generation);
-    // The reinstall uses the recovery procedure of a host without a quorum, which runs only once. Clear
-    // its earlier result so that it can run.
+    // `begin_restore` reinstalls and starts a binary. A host that is cut off from the cluster uses the same
+    // procedure, and `ledger.recovery` may still hold the result of that use. Clear it, because that
+    // result says nothing about this fallback.
     context.ledger.recovery = None;
     Some(restore::begin_restore(context, &probe, Some(digest)))
 }

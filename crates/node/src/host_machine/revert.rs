@@ -1,18 +1,20 @@
 //! Returns a node to rotation on its unchanged binary (a revert), and cleans up when there is no
 //! work.
 //!
-//! The *work* is the host's current update or rollback. Work that ends without a restart goes through
-//! the `Reverting` phase, which consists of *parts* (`RevertPart`). They reinstall the running binary
-//! if it was swapped, remove the prepared file, undrain the node and make it ready. Outside any work,
-//! `clean_up` performs the last three, so that no healthy node stays drained. It also saves a copy of
-//! the last good binary, and starts a database that a failed plan left down.
+//! The *work* is the host's current update or rollback. Work that ends without a restart goes through the
+//! `Reverting` phase. Its *parts* (`RevertPart`) run in order: reinstall the running binary if it was
+//! swapped, remove the prepared file, undrain the node, and mark it ready for clients.
+//!
+//! When there is no work, `clean_up` removes a leftover prepared file and returns a healthy node to
+//! rotation, so that none stays drained. It also saves a copy of the last binary that was known to be good,
+//! and starts a database that a failed plan left down.
 //!
 //! - The *prepared file* is the copy of a binary that waits beside the install path to be renamed into
 //!   place.
 //! - The *answer* is the work's result, which the host reports to the leader.
-//! - Two data actions can be due before a node serves again. `Compare` counts the records to check that
-//!   none are missing. `Replay` delivers the peers' writes that were stored meanwhile, and lets clients
-//!   in.
+//! - Two *data actions* can be due before a node serves again. `Compare` counts the records to check that
+//!   none are missing. `Replay` then delivers the writes that peers sent while the database was shut off
+//!   from them, and lets clients in.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -31,14 +33,14 @@ use super::work::answer_if_satisfied;
 use super::{data_checks, data_loss, isolation, permits, reports, swap};
 
 const RETRY_INTERVAL: Millis = Millis(1_000);
-/// The delay before a data check that could not run is tried again.
+/// The delay before `clean_up` repeats a `Compare` that failed, or a start that failed on a full disk.
 pub(super) const RECHECK_INTERVAL: Millis = Millis(5_000);
 const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
 /// A part is skipped after this many failures, so that it cannot keep the host from reporting its
 /// answer. `clean_up` retries a skipped undrain later.
 const TRIES_MAX: u32 = 3;
-/// How long a failed node stays out of rotation while its plan is active.
-/// The leader may be about to roll it back, and it must not serve clients in between.
+/// How long a node whose update has failed stays out of rotation, although it is healthy, while its plan is
+/// active. The leader may be about to roll it back, and it must not serve clients in between.
 const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
 
 /// Limits how often `clean_up` repeats its actions.
@@ -88,8 +90,8 @@ pub(super) fn drive_revert(
             None => context.next_part(),
         },
         RevertPart::Undrain => match data_checks::due_effect(context) {
-            // The due data actions run before the undrain. If a `Compare` cannot run yet, the node
-            // stays drained, and `clean_up` returns it to rotation later.
+            // Run any due data action before the undrain. If a `Compare` is due but may not run yet, skip
+            // the undrain, because the data is unverified. `clean_up` returns the node to rotation later.
             Some(effect) if may_run_data_checks(context, work, probe) => {
                 context.run_for_work(Effect::Data(effect))
             }
@@ -104,9 +106,9 @@ pub(super) fn drive_revert(
 /// Whether a revert may run the data action that is due. The database must be healthy, and must not be
 /// known to lack data.
 ///
-/// Work that only stages (downloads) a binary leaves a due `Compare` alone. Passing it would let
-/// clients write just before the plan restarts the node, and a restore would then lose those writes and
-/// need the operator's consent.
+/// If the work only stages (downloads) a binary, a due `Compare` must wait. A successful `Compare` would
+/// let clients write just before the plan restarts the node. If that restart restores older files, it would
+/// lose those writes, and could not proceed until an operator accepted the loss.
 fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
     let is_staging = matches!(work.intent.goal, Goal::Stage { .. });
     probe.database.healthy
@@ -114,9 +116,9 @@ fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) 
         && !(is_staging && data_checks::is_comparison_due(context))
 }
 
-/// Reinstalls the running binary if this agent has replaced the installed one. The `Prepare` part
-/// copies the running binary to the prepared file, and the `Swap` part renames that file. A file that
-/// an operator has installed, without a swap by this agent, is left alone.
+/// If the work has already swapped in another binary, puts the running one back at the install path. The
+/// `Prepare` part copies the running binary to the prepared file, and the `Swap` part renames that file. If
+/// the work has swapped nothing, the installed file is left alone, even if an operator has replaced it.
 fn reinstall_running_binary(
     context: &mut StepContext,
     part: RevertPart,
@@ -190,9 +192,9 @@ fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
 /// Makes the node ready and reports the answer.
 fn finish_revert(context: &mut StepContext, work: &Work, answer: Option<&IntentResult>) -> Flow {
     let answer = match answer {
-        // These answers claim a healthy database, but were chosen before the revert. Check again,
-        // because the cluster treats such an answer from an unhealthy node as a failure. If the claim
-        // no longer holds, return the grant instead.
+        // These answers tell the leader that the database is healthy, but were chosen before the revert.
+        // The cluster treats such an answer from an unhealthy node as a failure, so probe again. If the
+        // node is no longer healthy, answer `GrantReturned`, which only gives up its turn to be updated.
         Some(
             IntentResult::AlreadyOnTarget
             | IntentResult::RolledBack { .. }
@@ -255,9 +257,10 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
 /// Whether a healthy node whose update has failed must stay out of rotation, because the leader may
 /// still roll it back.
 fn awaits_rollback(context: &StepContext, probe: &HealthProbe) -> bool {
-    // `ROLLBACK_GRACE` runs from the reported failure, or from a later time. If the database was
-    // started on request, that time is the daemon's start. If the manager restarted it after a crash,
-    // it may crash again, so that time is when it became healthy.
+    // The node waits for `ROLLBACK_GRACE`, counted from the later of two times: when the host reported the
+    // failure, and `healthy_from_ms`. If the process manager may have restarted the database after a crash,
+    // `healthy_from_ms` is when the database became healthy, because it may crash again. If the database
+    // was started on request or at boot, `healthy_from_ms` is when this daemon started.
     let healthy_from_ms = if probe.manager.started_on_request {
         context.memory.started_ms
     } else {
@@ -273,12 +276,14 @@ fn awaits_rollback(context: &StepContext, probe: &HealthProbe) -> bool {
 /// Starts the database, once, if it is down after a failed update or rollback whose plan has
 /// ended.
 ///
-/// A database can ignore a stop, which fails the work, and then crash much later. Its process manager
-/// was told to stop it and no plan covers the node, so it would otherwise stay down.
+/// For example, a database ignores the request to stop, which fails the work, and crashes much later. Its
+/// process manager was told to stop it, and no plan covers the node, so nothing else would start it.
 fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
     let is_abandoned = context.ledger.has_failed_after_commit_point()
         && !permits::is_plan_active(context)
         && !isolation::is_in_unresolved_hard_fork(context);
+    // `awaits_restore` means that a database backup is only partly loaded, so a start could corrupt the
+    // data.
     let is_startable = probe.process.is_none()
         && !probe.manager.stopped_by_operator
         && !isolation::awaits_restore(context, probe);
@@ -289,7 +294,9 @@ fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> O
         return None;
     }
     let digest = probe.database.installed?;
-    // Never start an unknown binary, or one whose start would restore a copy that lacks later writes.
+    // Never start a binary that the ledger does not know. Also, a failed rollback may have left the old
+    // binary installed, and starting it can restore an old copy of the data. Do not start it if that would
+    // discard writes that clients have made since.
     if !context.ledger.startable_binaries().contains(&digest)
         || data_loss::start_loses_writes(context, digest)
     {
@@ -322,17 +329,18 @@ pub(super) fn handle_cleanup_result(
 ) {
     match (effect, result) {
         (_, Ok(_)) => {}
-        // The cause may go away, so the check runs again without an operator.
+        // The cause of the failure may go away, so the host repeats the `Compare` automatically.
         (Effect::Data(DataEffect::Compare), Err(_)) => {
             context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
         }
-        // A full disk prevented the copy or restore that precedes the start. The database never ran, so
-        // this does not use up its one start.
+        // Before a start, the host may have to copy or restore the data, and a full disk has prevented
+        // that. The database never ran, so `start_abandoned_database` may try again.
         (Effect::Start { .. }, Err(failure)) if failure.kind == FailureKind::DiskFull => {
             context.memory.cleanup.restarted_for = None;
             context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
         }
-        // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
+        // Saving the last good binary has failed. Retry slowly, because the likely cause is a full disk,
+        // and nothing waits for this copy.
         (Effect::BackUp { .. }, Err(_)) => {
             context.memory.cleanup.backup_retry_at_ms =
                 context.now.ms.saturating_add(BACKUP_RETRY_INTERVAL.0);

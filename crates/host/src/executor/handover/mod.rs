@@ -7,12 +7,13 @@
 //! Both are a *transfer*: a request to the database that pauses writes until it completes or is aborted. A
 //! transfer that can be neither completed nor aborted is *stuck*. The host does not stop the database then.
 //!
-//! The node's `Standing` records whether it has a *claim* to the role, whichever node leads at the moment:
+//! A node's `Standing` states whether it has a *claim* to the role: whether it should be the leader when no
+//! plan is active. That can differ from its current role.
 //!
-//! - `Leader`: the role belongs to this node.
+//! - `Leader`: the node leads, and has the claim.
 //! - `Follower`: the node has no claim, even if it leads as a successor during a plan.
-//! - `Lent`: the node has handed over, and takes the role back after the plan.
-//! - `Displaced`: the hand-back has failed.
+//! - `Lent`: the node has handed over, keeps its claim, and takes the role back after the plan.
+//! - `Displaced`: the node still has its claim, but the hand-back has failed.
 //!
 //! Each transfer is stored in a file before it is requested. If a cancelled plan or a daemon
 //! restart interrupts it, the next health sample starts a task that completes or aborts it.
@@ -39,7 +40,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Executor;
 
-/// How long writes may be paused before a transfer is aborted.
+/// How long a transfer may pause writes before the host aborts it.
 const ABORT_AFTER: Duration = Duration::from_secs(10);
 /// How long a former leader may take, after its plan, to become healthy and ready for the hand-back.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,7 +77,7 @@ struct Tracker {
     stuck: Option<String>,
     /// When to give up on a hand-back that is due but not yet possible.
     hand_back_deadline: Option<Instant>,
-    /// When a plan was last active while this node was `Displaced`.
+    /// The last time that this node was `Displaced` while a plan was active. `follow_role` uses it.
     displaced_in_plan: Option<Instant>,
     report: watch::Sender<Handover>,
 }
@@ -143,7 +144,7 @@ impl Executor {
     }
 
     /// Starts `Tracker::maintain` in the background with this health sample. Does nothing if the database
-    /// needs no handovers, or if a handover or an earlier run still holds the tracker's lock.
+    /// needs no handovers, or if a handover or an earlier `maintain` still holds the tracker's lock.
     pub(super) fn track_handover(&self, node: &NodeName, sample: &Sample) {
         let Some(replication) = sample
             .replication
@@ -199,8 +200,8 @@ impl Tracker {
         }
     }
 
-    /// Gives the leadership to the first peer that accepts it. Succeeds only if stopping this database
-    /// is then safe.
+    /// Updates the standing and, if this database leads, gives the leadership to the first available peer
+    /// that accepts it. Succeeds only if stopping this database is then safe.
     async fn hand_over(
         &mut self,
         context: &Context<'_>,
@@ -221,7 +222,8 @@ impl Tracker {
             Err(why) => return Err(why.context("its role is unknown")),
         };
         self.record.standing = self.record.standing.with_role(is_leader, facts);
-        // Record the claim before the role moves: a `Leader` becomes `Lent`.
+        // If the role is to return after the plan, a `Leader` becomes `Lent` now. Once the role has moved,
+        // the database would look like any other follower.
         if http.hands_back() {
             self.record.standing = self.record.standing.at_drain(facts);
         }
@@ -252,12 +254,14 @@ impl Tracker {
         bail!(reasons.join("; "))
     }
 
-    /// Finishes an interrupted transfer, updates the standing, and hands back if that is due.
+    /// Runs after each health sample. Finishes an interrupted transfer, updates and saves the record, and
+    /// performs the hand-back if the plan that caused the handover has ended.
     async fn maintain(&mut self, context: &Context<'_>, observed: &Observed) {
         let Context { http, facts, .. } = context;
         if self.finish_interrupted(context, ABORT_AFTER).await.is_err() {
             return;
         }
+        // Once the plan has ended and some node leads, this database no longer has the only current data.
         if self.record.is_former_leader
             && facts.active_plans.is_empty()
             && (http.is_known_leader(None).await || http.has_leading_peer(&context.peers).await)
@@ -300,9 +304,10 @@ impl Tracker {
         } else if !facts.active_plans.is_empty() {
             self.displaced_in_plan = Some(Instant::now());
         }
-        // A `Displaced` node may lead only because another node has handed over to it in a recent plan.
-        // That other node may still take the role back, so ignore the role until its time to do so has
-        // passed.
+        // A `Displaced` node that is seen to lead normally becomes `Leader`. Just after a plan, however, it
+        // may lead only as the successor of a node whose hand-back is still to come. If it became `Leader`
+        // then, it would lose its claim at that hand-back. Its role is therefore ignored until the time for
+        // a hand-back has passed.
         let is_role_final = self
             .displaced_in_plan
             .is_none_or(|at| at.elapsed() > HAND_BACK_TIMEOUT + ABORT_AFTER);
@@ -330,6 +335,7 @@ impl Tracker {
             name: observed.name.clone(),
             address: facts.address.clone(),
         };
+        // `facts.obstacle` is a reason in the cluster state why this node must not lead now.
         let planned = match facts.obstacle {
             Some(why) => Err(anyhow!(why)),
             None if observed.is_serving => {
@@ -403,6 +409,8 @@ impl Tracker {
         self.stuck.clone().map_or(Ok(()), |why| Err(anyhow!(why)))
     }
 
+    /// Notes whether the transfer is stuck, and saves the record. A stuck transfer stays in the record, so
+    /// that `finish_interrupted` checks it again.
     async fn record_outcome(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Stuck(why) => self.stuck = Some(why.clone()),

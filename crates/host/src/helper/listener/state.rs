@@ -1,14 +1,23 @@
 //! The listener's mutable state, and the change from one `Mode` to another.
 //!
-//! The listener stores the writes that peers replicate while the database restarts, and replays them
-//! afterwards. Its mode determines who reaches the database. Entering a mode changes three things
-//! together: the firewall rules, the queue of stored writes, and the flag files (`Control`) from which
-//! the daemon learns the listener's state.
+//! The listener stores the writes that peers replicate while the database restarts, in a *queue*, and
+//! replays them afterwards. To receive those writes, it *diverts* the peers: its firewall rules send their
+//! connections to the listener instead of the database. The mode selects the rules:
 //!
-//! The daemon *holds* the listener for a restart, and *releases* it when the stored writes may be
-//! replayed. The listener reads which of the two applies from the `Lease`. While peers are *diverted*,
-//! their connections reach the listener instead of the database. A *fence* is a period in which no
-//! client reaches the database.
+//! - `Standby`: clients reach the database. Peers are diverted only if the database's port is closed, as
+//!   after a crash.
+//! - `Diverting`: peers are always diverted. Clients still reach the database.
+//! - `Closing`: like `Diverting`, but clients cannot open new connections.
+//! - `Fenced`: like `Diverting`, but no packet of a client reaches the database. A *fence* is one unbroken
+//!   period of this.
+//! - `Aside`: there are no rules, while the host tries to start the database without them.
+//! - `Off`: there are no rules, and the listener exits.
+//!
+//! Entering a mode also opens or closes the queue, and updates the flag files (`Control`) from which the
+//! daemon learns the listener's state.
+//!
+//! The daemon *holds* the listener for a restart, and *releases* it when the stored writes may be replayed.
+//! The listener reads which of the two applies from the `Lease`.
 
 use aegis_updates_node::data::fence::Mode;
 use anyhow::Result;
@@ -25,15 +34,17 @@ use super::rules::Rules;
 pub(crate) struct State {
     pub control: Control,
     pub rules: Rules,
-    /// `None` while writes go straight to the database.
+    /// The stored writes. A new listener has an open queue. `enter` closes it for `Standby` and `Off`,
+    /// and opens it for every other mode. While it is `None`, writes go straight to the database.
     pub queue: Option<Queue>,
-    /// New replicated writes go straight to the database although the queue is not empty, because
-    /// the replay could not catch up.
+    /// Set if peers write faster than the listener can replay. Their new writes then go straight to the
+    /// database, ahead of those that are still queued.
     pub is_overtaking: bool,
-    /// How many fences this listener has started.
+    /// How many fences this listener has started. The count is part of each fence's ID.
     pub fences_raised: u64,
-    /// The `ExecStop=` command of the database's systemd unit may pass a fence. This counts its
-    /// packets, as of the last time that the rules closed that exception.
+    /// During a fence, the rules can make an exception for the stop command (`ExecStop=`) of the database's
+    /// systemd unit. This is the number of packets that the command had sent when the last exception ended.
+    /// An increase means that the command may have written to the database.
     pub admitted_packets: u64,
 }
 
@@ -45,24 +56,23 @@ impl State {
     /// Enters `mode`. A change to `Standby` is skipped if the daemon has held the listener again since
     /// the caller chose that mode.
     pub(crate) async fn enter(&mut self, mode: Mode, lease: &Lease) -> Result<()> {
-        // A control file records the current fence, and tells the daemon that no client has written
-        // since it began. Remove that record before the rules change, so that it is never present while
-        // clients can write.
+        // During a fence, a file with the fence's ID tells the daemon that no client has written since the
+        // fence began. `lower_fence` removes that file. It runs before the rules change, so that the file
+        // never exists while clients can write.
         if self.rules.mode().shuts_clients_out() != mode.shuts_clients_out() {
             self.control.lower_fence()?;
         }
-        // If the daemon has given up on the restart, the new rules refuse clients instead of making
-        // them wait.
+        // Clients that are shut out normally wait. If the daemon has reported that the restart makes no
+        // progress (`has_given_up`), the new rules refuse them instead.
         self.rules.has_given_up = self.control.has_given_up();
         match mode {
             // The listener is about to exit.
             Mode::Off => {
-                // Writes that are still queued are set aside for an operator.
+                // `abandon` keeps any writes that were not replayed on disk, for an operator.
                 block_in_place(|| self.queue.take().map_or(Ok(()), Queue::abandon))?;
                 self.rules.set(mode).await
             }
-            // The database serves normally. Peers are diverted only while its port is closed, and
-            // `Flag::OPEN` tells the daemon that peers and clients reach it.
+            // Normal service. `Flag::OPEN` tells the daemon that peers and clients reach the database.
             Mode::Standby => {
                 let is_diverting = self.rules.mode() != Mode::Standby;
                 if is_diverting && !end_diversion(&self.control, lease)? {
@@ -73,8 +83,8 @@ impl State {
                 self.is_overtaking = false;
                 Ok(self.control.set(Flag::OPEN, true)?)
             }
-            // These modes keep a queue. All but `Aside`, which has no rules, also divert every peer.
-            // The queue is opened first, so that the first diverted write can be stored.
+            // These modes need the queue. It is opened before the rules change, so that the first diverted
+            // write can be stored.
             Mode::Aside | Mode::Diverting | Mode::Closing | Mode::Fenced => {
                 self.control.set(Flag::OPEN, false)?;
                 if self.queue.is_none() {
@@ -88,9 +98,9 @@ impl State {
     }
 }
 
-/// Returns whether the diversion may end, which requires that the daemon has released the listener.
-/// `Flag::ACTIVE` tells the daemon that every replicated write is being stored. This function clears
-/// the flag, and sets it again if the diversion must continue.
+/// Returns whether the listener may stop diverting the peers, which requires that the daemon has released
+/// it. Also updates `Flag::ACTIVE`, which tells the daemon that every replicated write is being stored: the
+/// flag ends up cleared if the result is true, and set otherwise.
 ///
 /// The daemon can hold the listener again at any moment, and no lock covers both processes. The
 /// listener clears the flag and then reads the lease, while the daemon writes its hold and then waits

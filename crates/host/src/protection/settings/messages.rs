@@ -20,14 +20,15 @@ use super::next::{NextStart, Source};
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 
-/// A fact about the settings that does not stop a plan. The plan and its preview report it.
+/// A fact about the settings that does not stop a plan. `plan preview` prints it, and a running plan stores
+/// it as a *finding*, a message for the operator.
 ///
 /// PM2 reads an ecosystem file once, and then uses its own stored copy of the settings. A `Recreation`
-/// holds the commands with which an operator can make PM2 load the file again.
+/// holds the commands with which an operator can make PM2 load the file again: the *manual steps*.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Note {
-    /// The next settings cannot be determined, or cannot be rehearsed safely. `Hidden` holds the
-    /// reason.
+    /// The host cannot determine the next settings, for example because a wrapper script starts the
+    /// database, or cannot rehearse them safely. The `Hidden` value is the reason.
     #[error("the rehearsal uses the running settings, because {0}")]
     Hidden(Hidden),
     /// Holds the name of the systemd unit.
@@ -60,8 +61,11 @@ pub(crate) enum Note {
          `database.ecosystem_env` to one of {0:?}, and restart the daemon"
     )]
     UncertainEnv(Vec<String>),
+    /// These keys were edited, but their values may depend on the operator's shell. The host cannot see
+    /// that shell, so it could compute wrong values.
     #[error("a plan cannot apply the edit of {} in the ecosystem file", quote_keys(.0))]
     NotApplied(BTreeSet<String>, Box<Recreation>),
+    /// These keys were not edited, but have another value in PM2 than in the file.
     #[error(
         "PM2 keeps its own value of {}, which differed from the ecosystem file's before any edit",
         quote_keys(.0)
@@ -97,6 +101,7 @@ pub(crate) enum Refusal {
     NotEmpty(PathBuf),
     #[error("the database's user cannot write to the new --data-dir; run `install -d -o {user} {}`", quote_path(.path))]
     NotWritable { path: PathBuf, user: u32 },
+    /// systemd would refuse the start, for example because the unit's `EnvironmentFile=` is missing.
     #[error("the unit would not start, because {0}")]
     CannotStart(Hidden),
     /// The plan has `--allow-drift`, but the ecosystem file's edits cannot be read.
@@ -133,9 +138,9 @@ impl Note {
         }
     }
 
-    /// Returns the message that a plan stores as a finding, without the commands. A finding is
-    /// truncated at a length limit, and an operator who ran only the first commands would leave the
-    /// database stopped.
+    /// Returns the message that a plan stores as a finding. It omits the manual steps, because a long
+    /// finding is truncated, and an operator who ran only the first commands would leave the database
+    /// stopped.
     pub(crate) fn for_finding(&self) -> String {
         if self.manual_steps().is_none() {
             return self.to_string();
@@ -143,20 +148,22 @@ impl Note {
         format!("{self}. The preview and docs/reference/settings.md have the manual steps")
     }
 
+    /// Whether this is a `Note::Hidden`, which the preview shows only if there is an edit.
     pub(crate) const fn is_hidden(&self) -> bool {
         matches!(self, Self::Hidden(_))
     }
 
-    /// Whether this note is shown only by a plan that restarts the database without changing its
-    /// binary. Such a note describes no pending edit, so it matters only to an operator who is
-    /// restarting in order to apply one.
+    /// Whether to show this note only in a plan that restarts the database without changing its binary. An
+    /// operator runs such a plan in order to apply settings, and these notes warn that PM2 will keep its
+    /// stored ones. In an update, they would be noise.
     pub(crate) const fn concerns_only_restarts(&self) -> bool {
         matches!(self, Self::NoFile(_) | Self::Differs(..))
     }
 }
 
 impl Source {
-    /// Tells an operator how to return to an old binary that does not start with the new settings.
+    /// Returns the advice for `Note::OldBinaryFails`: how to return to the old binary, given that a
+    /// rollback would start it with the new settings, with which it fails.
     pub(super) const fn rollback_advice(&self) -> &'static str {
         match self {
             Self::Ecosystem { .. } => {
@@ -188,6 +195,8 @@ impl NextStart {
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
+        // An error in reading the settings may go away, so it is `Transient`. The other refusals need an
+        // operator.
         let kind = match &refusal {
             Refusal::Unknown(why) | Refusal::NotSaved(why) if why.is_disk_full() => {
                 FailureKind::DiskFull
@@ -196,13 +205,14 @@ impl From<Refusal> for Failure {
             _ => FailureKind::Permanent,
         };
         Self {
-            // The release is not at fault, so it must not be quarantined.
+            // `is_own` marks a failure that is not the release's fault, so the release is not quarantined.
             is_own: true,
             ..Self::new(kind, refusal.to_string())
         }
     }
 }
 
+/// Writes a sentence that says where the edit was made and what it changes.
 impl fmt::Display for NextStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.source {

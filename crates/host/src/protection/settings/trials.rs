@@ -30,22 +30,23 @@ use crate::helper::trial::Step;
 use crate::protection::session::Session;
 
 impl Session<'_> {
-    /// Returns the settings of `binary` in a trial on `files`. The target normally gets those of its
-    /// next start, and any other binary those that it last ran with.
+    /// Returns the settings of `binary` in a trial on `files`. The target normally gets the settings of its
+    /// next start, and any other binary gets those that it last ran with. Fails if the host has never seen
+    /// the database's settings, or if the chosen ones name another data directory.
     pub(in crate::protection) async fn trial_launch(
         &self,
         task: &DataTask,
         files: &Files,
         binary: Digest,
     ) -> Result<Launch, DataError> {
-        // This is `Some` only if the daemon itself supervises the database.
+        // `configured` is `Some` only if the built-in supervisor runs the database, and not systemd or PM2.
         let configured = self.site.read_configured_launch().await;
         let Some(latest) = self.state.last_launch().or(configured.as_ref()) else {
             let why = "this host has never seen how the database is started";
             return Err(DataError::unavailable(why));
         };
-        // `own` is what this binary last ran with. If that is unknown or names another data directory,
-        // the settings of the database's `latest` start take its place.
+        // `latest` holds the settings of the database's last start, with any binary. `own` holds those that
+        // `binary` last ran with, or `latest` if they are unknown or name another data directory.
         let recorded = self.state.launch_of(binary);
         let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(latest);
 
@@ -58,10 +59,10 @@ impl Session<'_> {
                 None => self.rollback_launch(task, own, latest).await,
             }
         } else if self.is_comparison && *files != Files::Live {
-            // After the restart, the data check runs a trial on the copy from before the restart, to
-            // learn what the database held then. If the restart changed only the settings, the old binary
-            // is also the target. It must read that copy with its previous settings, and not with the
-            // edit.
+            // The restart has already happened (`is_comparison`), and this trial counts the copy from
+            // before it, to learn what the database held then. `binary` is the target, but it is also the
+            // old binary if the restart changed only the settings. It must read that copy with the settings
+            // that it had then, without the edit.
             own.clone()
         } else if let Some(staged) = &self.state.settings {
             staged.next.launch.clone()
@@ -85,11 +86,12 @@ impl Session<'_> {
         }
     }
 
-    /// Returns the settings with which systemd or PM2 will start the target of a rollback. `own` are
-    /// those that this binary last ran with, and `latest` those of the database's last start.
+    /// Returns the settings with which systemd or PM2 will start the target of a rollback. `own` holds the
+    /// settings that this binary last ran with, and `latest` those of the database's last start.
     async fn rollback_launch(&self, task: &DataTask, own: &Launch, latest: &Launch) -> Launch {
-        // A rollback can undo an edit only if it was made in PM2's ecosystem file. `Restoring` means that
-        // this rollback will do so, and the binary then gets its own settings back.
+        // A rollback undoes an edit only if the edit was made in PM2's ecosystem file, and clients have
+        // been shut out since the edit was applied (the `fence` is still the same). `at_restart` then
+        // returns `Restoring`, and the binary gets its own settings back.
         let undoes_edit = self.state.settings.as_ref().is_some_and(|staged| {
             staged.is_ecosystem()
                 && staged
@@ -100,15 +102,15 @@ impl Session<'_> {
         if undoes_edit {
             return own.clone();
         }
-        // Otherwise the process manager uses the settings that it has now. A trial uses them only for
-        // Aegis, because the host cannot tell which directories another database's flags name.
+        // Otherwise the process manager starts the binary with the settings that it has now (`declared`).
+        // For a database other than Aegis, the host cannot tell which directories those settings name, or
+        // whether the sandbox isolates them. Its trial therefore uses `latest`.
         let declared = match self.site.process.declared(latest).await {
             Ok(declared) if self.site.adapter.as_aegis().is_ok() => declared.into_launch(latest),
             _ => None,
         };
-        // `trial_launch` fails for settings that name another data directory. That must not block an
-        // automatic rollback, which has no operator to revert the edit first, so such a rollback is tried
-        // with `latest`.
+        // If `declared` names another data directory, `trial_launch` fails and asks the operator to revert
+        // the edit. An automatic rollback cannot wait for an operator, so its trial uses `latest` instead.
         let is_automatic = task.policy.recovery;
         declared
             .filter(|it| !is_automatic || self.is_isolated(it))
@@ -122,7 +124,7 @@ impl Session<'_> {
         (!task.is_rollback && !next.edit.is_empty()).then_some(next)
     }
 
-    /// Removes the values of the edit, which may be secrets, from a binary's output.
+    /// Removes the edited settings' values, which may be secrets, from a binary's output.
     pub(in crate::protection) fn redact(&self, output: String) -> String {
         match &self.state.settings {
             Some(staged) => staged.next.edit.redact(&output),
@@ -135,8 +137,11 @@ impl Session<'_> {
     /// names the edit as a possible cause.
     pub(in crate::protection) fn explain(&self, task: &DataTask, objection: Objection) -> Failure {
         let is_from_trial = match &objection {
-            // `Blind`: the running binary read none of one kind of data from a copy of its own files.
+            // `Blind` means that the trial could not read some kind of data, although the live database has
+            // records of that kind.
             Objection::DoesNotStart { .. } | Objection::Failed(DataError::Blind { .. }) => true,
+            // A trial predicts that the restart or the new release would lose records. The other actions
+            // are rollbacks, stops, and restarts without a data directory.
             Objection::WouldLose { action, .. } => {
                 matches!(action, Action::Restart | Action::BadRelease)
             }
@@ -150,12 +155,13 @@ impl Session<'_> {
         failure
     }
 
-    /// Runs the two trials of an edit that the rehearsal of the data does not include:
+    /// If an edit is staged, tests whether the binaries start with it. Does nothing with
+    /// `--skip-rehearsal`, or for a database other than Aegis. There are up to two trials:
     ///
-    /// 1. If the database has no data directory, the rehearsal has no data to try, so the target is
-    ///    started here with the edit. The plan is refused if the target does not start.
-    /// 2. The old binary is started with the edit, because a later rollback would start it with those
-    ///    settings. A failure is returned as a warning for the operator.
+    /// 1. The target. The rehearsal normally starts it, but not for a database without a data directory, so
+    ///    this function does. If the target does not start, the result is an `Objection`.
+    /// 2. The old binary, because a later rollback would start it with the edit too. If it fails, the
+    ///    result is `Ok` with a warning for the operator.
     pub(in crate::protection) async fn try_settings(
         &self,
         task: &DataTask,
@@ -174,9 +180,8 @@ impl Session<'_> {
         let Some(old) = self.state.records.writer() else {
             return Ok(None);
         };
-        // The second trial is needless if the binary stays the same, or if the built-in supervisor runs
-        // the database (`Source::Configuration`), because that gives the old binary its own settings
-        // back.
+        // The second trial is needless if the binary stays the same. It is also needless under the built-in
+        // supervisor (`Source::Configuration`), which rolls back the settings together with the binary.
         if old == task.target || next.source == Source::Configuration {
             return Ok(None);
         }

@@ -2,9 +2,13 @@
 //! from a crash or from a restart by hand.
 //!
 //! A *run* is one process of the database, and a *reading* is a count of its records for each *model*
-//! (kind of data, such as `sql`). The host *follows* a run by keeping a recent reading of it in
-//! `Records`, the stored state of the data checks. If the run exits, the host compares the next run
-//! with that reading.
+//! (kind of data, such as `sql`). The host *follows* a run by keeping a recent reading of it. If the run
+//! exits, the host compares the next run with that reading. `Records` is the stored state of the data
+//! checks, and its `crash_watch` holds the followed run and its reading.
+//!
+//! A plan that restarts the node verifies the new run's data, and the host follows that run from then on. A
+//! plan is *open* while it is active, and while it has left this node unhealthy. A host that does not
+//! have the cluster state yet assumes an open plan.
 //!
 //! The host calls `due_steps` every second, and as soon as a run exits. `procedure::follow_up` carries
 //! out each step. No step stops or starts the database.
@@ -23,8 +27,8 @@ pub struct Facts {
     pub is_node_failing: bool,
     /// The run that the host follows has not exited.
     pub is_run_alive: bool,
-    /// The host knows which data files belong to which model. Otherwise, it follows a run only until
-    /// the plan that started that run has ended.
+    /// The host knows which data files belong to which model. If it does not, it follows only a run that a
+    /// plan has started, and only until that plan has ended.
     pub knows_files: bool,
     /// The database was started with peers, which may replicate their SQL writes to it.
     pub has_peers: bool,
@@ -45,11 +49,12 @@ pub struct Binaries {
 pub enum FollowUp {
     /// The run has exited. Look for torn (empty or cut-off) files, before the next run overwrites them.
     InspectFiles,
-    /// Count the new run's records, and compare them with the last reading of the exited run. If
-    /// `is_plan_open`, a count that fails for any reason is repeated.
+    /// Count the new run's records, and compare them with the last reading of the exited run. While a plan
+    /// is open, the host tries again after any failed count, instead of reporting that it could not
+    /// compare.
     CompareRun { is_plan_open: bool },
-    /// The plan that restarted the node has ended. Delete the restart's copy of the data if it was kept
-    /// only for that plan. The host then stops following the run, unless `keeps_following` is set.
+    /// The plan that restarted the node has ended. If the host copied the data only so that this plan could
+    /// roll back, delete that copy. The host then stops following the run, unless `keeps_following` is set.
     EndPlan { keeps_following: bool },
     /// Begin to follow a run that no plan has verified.
     BeginFollowing,
@@ -60,15 +65,15 @@ pub enum FollowUp {
     /// learn which tables are *level* (equal on all nodes). If a level table differs after an outage,
     /// the node has missed replicated writes.
     CompareTables,
-    /// Export, import or record the data that exists only in memory. `needs_export` means that the
-    /// export file must stay on disk after its import.
+    /// Perform the next `step` of carrying the secrets, such as an export or an import. `needs_export`
+    /// means that the file with the exported secrets must stay on disk after an import.
     Carry { step: CarryStep, needs_export: bool },
     /// Check that a binary which was installed outside a plan reads the data.
     CheckReplacement { installed: Digest },
 }
 
-/// Returns the steps that are due, the most urgent first. Each is independent of the others, so one
-/// that keeps failing delays none.
+/// Returns the steps that are due, the most urgent first. The steps do not depend on each other, so the
+/// host can go on to the next one if a step fails.
 pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     // A planned restart checks the data itself.
     if records.restart().is_some() {
@@ -77,8 +82,8 @@ pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     let has_exited = records.crash_watch().is_some() && !facts.is_run_alive;
     let steps = [
         has_exited.then_some(FollowUp::InspectFiles),
-        // Clients lack their secrets until the import, so the import precedes the slower steps that
-        // count records.
+        // After a restart, clients lack their secrets until the host has imported them. This step therefore
+        // precedes the slower ones that count records.
         carry_step(records, facts),
         run_step(records, facts),
         replacement_step(records, facts),
@@ -87,13 +92,13 @@ pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     steps.into_iter().flatten().collect()
 }
 
-/// Chooses the step that begins, continues or ends the following of a run. A plan counts as *open*
-/// while it may be active, or while it has left this node unhealthy. During that time, the host keeps
-/// the reading that the plan has verified, and only reacts to an exit.
+/// Chooses the step that begins, continues or ends the following of a run. While a plan is open, the host
+/// keeps the reading that the plan has verified, and only reacts to an exit.
 fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     let is_plan_open = facts.plan != PlanActivity::Idle || facts.is_node_failing;
     let is_serving = facts.serving.is_some();
     let Some(watch) = records.crash_watch() else {
+        // No run is followed yet. `is_uncountable` means that the database has no API to count its records.
         let can_follow = is_serving && facts.knows_files && !records.is_uncountable();
         return (can_follow && !is_plan_open).then_some(FollowUp::BeginFollowing);
     };
@@ -109,8 +114,8 @@ fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     }
 }
 
-/// Returns `CompareTables` if the database serves and has peers, or has a record of level tables from
-/// earlier.
+/// Returns `CompareTables` if the database serves and has peers. The step is also due if the database no
+/// longer has peers but `Records` still lists level tables, because the step then clears that list.
 ///
 /// The step is never due during a plan. The plan checks its own restarts for missed writes, and its
 /// firewall rules keep this host from reading the peer that is being restarted.
@@ -121,6 +126,7 @@ fn tables_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     (is_idle && is_serving && has_tables_to_compare).then_some(FollowUp::CompareTables)
 }
 
+/// Returns the next step of carrying the secrets, or `None` if the host carries none for this database.
 fn carry_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     let carry = records.carry_between_restarts()?;
     let facts = facts.carry?;
@@ -130,6 +136,8 @@ fn carry_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     })
 }
 
+/// Returns `CheckReplacement` if the running or the installed binary is not the one that is known to read
+/// the data, or if an earlier check has found unread files and that finding is still unresolved.
 fn replacement_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     let Binaries { running, installed } = facts.serving?;
     let is_due = facts.knows_files && records.needs_replacement_check(running, installed);

@@ -1,8 +1,10 @@
 //! Carries out the data checks that run between planned restarts. `decision::follow_up` chooses them.
 //!
 //! The host follows each *run* (one database process), so that it notices data that a crash or a restart
-//! by hand has lost. Findings wait in the *outbox*, a part of the data checks' durable records, until the
-//! caller has moved them to the host's ledger, from which they are reported to the cluster.
+//! by hand has lost. A `Step` holds the stored state of the data checks (`records`) while one check runs.
+//!
+//! A check's *findings*, its messages for the operator, wait in the *outbox*, which is part of that state.
+//! The caller moves them to the host's ledger, from which they are reported to the cluster.
 
 use aegis_updates_model::data::DataError;
 
@@ -38,12 +40,16 @@ pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), Da
         FollowUp::CompareTables => step.compare_tables().await,
         // Check that a binary which was installed outside a plan can read the data.
         FollowUp::CheckReplacement { installed } => check_replacement(host, installed).await,
-        // Keep the secrets, which Aegis forgets when it exits, by exporting and importing them.
+        // Aegis forgets its secrets when it exits. The host keeps them by exporting them to a file, and
+        // importing that file into the next run.
         FollowUp::Carry { step, needs_export } => match step {
+            // These two steps export and import nothing, and change no stored state here.
             CarryStep::Wait | CarryStep::Watch => Ok(()),
+            // Export again, so that the file has the current secrets.
             CarryStep::RenewExport => export_for_reboot(host).await.map(drop),
-            // `catch_up` notes the exit of a stopped process or imports into a running one, and then
-            // deletes the export if nothing needs it.
+            // `catch_up` handles all four. If the database is down, it records the exit. Otherwise it
+            // imports the file, if an import is due. It then deletes the file, unless an import is still
+            // due or `needs_export` is set.
             CarryStep::Recover
             | CarryStep::Import
             | CarryStep::DropExport

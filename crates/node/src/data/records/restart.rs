@@ -1,15 +1,16 @@
-//! Defines `Restart`, the stored record of a database restart whose data is not verified yet, and
-//! the queries on it. The module `transitions` changes it.
+//! Defines `Restart`, what the host stores about a database restart whose data is not verified yet, and the
+//! queries on it. The module `transitions` changes it.
 //!
-//! In a restart, the step `protect` counts the records and decides what to restore. The host then stops the
-//! database, copies or restores its files, and starts a binary. Finally the step `verify` compares the data
-//! with the earlier count. Each step reads this record, so it can resume after a crash of the daemon.
+//! In a restart, the step `protect` counts the database's records and decides what to restore. The host
+//! then stops the database, copies or restores its files, and starts a binary. Finally the step `verify`
+//! compares the data with the earlier count. Each step reads the `Restart`, so it can resume after a crash
+//! of the daemon.
 //!
 //! - The *origin* is the last verified state: the binary, its count (a *reading*) and its copy.
 //! - An *attempt* is one task that tries to start a binary, its *target*: an update, a retry or a rollback.
 //!   It is *withdrawn* if its plan is cancelled or reverted before the database stops.
 //! - A *model* is a kind of data, such as `sql` or `documents`.
-//! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
+//! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`. A `DataPolicy` holds it.
 //! - A *fence* identifies a period in which clients were shut out. If two moments have the same
 //!   fence, no client wrote in between.
 
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::LiveFiles::{BackupAbandoned, BackupRestored, RestoringBackup, Unverified};
 
-/// The record of a restart. It lasts from the last count of verified data until the node is verified again.
+/// A restart in progress. It lasts from the last count of verified data until the node is verified again.
 /// Retries, new plans and rollbacks in that time are attempts of the same restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "super::Stored", into = "super::Stored")]
@@ -32,8 +33,7 @@ pub enum Restart {
     /// No binary has been started yet, so the files are as the origin's binary left them. This state ends
     /// with a start, or when `verify` finds that the attempt was withdrawn.
     Planned(Attempts),
-    /// A binary was allowed to start. This state ends when `verify` passes, or when nothing can be
-    /// verified.
+    /// A binary was allowed to start. This state ends when `verify` passes, or finds nothing to compare.
     Started(Attempts, Box<Started>),
 }
 
@@ -48,22 +48,24 @@ pub struct Attempts {
     /// The models in which an earlier attempt lost records. `verify` treats a lower count in them
     /// as a loss, and not as a client's deletion.
     pub(super) suspect: BTreeSet<String>,
-    /// The models whose loss any attempt has accepted. Only the newest attempt's consent permits a new
-    /// loss. This set only keeps three things in these models from being reported as unexpected: a loss
-    /// that no copy can undo, a failed import of secrets, and a lower count in a `suspect` model.
+    /// The models whose loss an operator has accepted in any attempt. This does not let a later attempt
+    /// lose more records, which needs that attempt's own consent. It keeps the accepted loss from failing
+    /// the node later, when `verify` meets its effects: missing records that no copy can bring back,
+    /// secrets that cannot be imported, or a lower count in a `suspect` model.
     pub(super) accepted: BTreeSet<String>,
     /// The copies that this restart made and still needs. Not even an operator can delete them.
     pub(super) saved: Vec<CopyId>,
     /// The notes for the operator that have not been reported yet.
     pub(super) findings: Vec<Finding>,
-    /// The time of the first failed attempt to check the data since the last start.
+    /// When the host first found, since the last start, that it could not check the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unchecked_since_unix_ms: Option<u64>,
-    /// When the process was last seen running before its stop. The database saves its data as it exits, so
-    /// the host expects a save after this time. Cleared once the host has checked for that save.
+    /// When the process was last seen running before its stop. The database writes its data to disk as it
+    /// exits, so the host expects files that are newer than this. Cleared once the host has looked for
+    /// them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) running_at_unix_ms: Option<u64>,
-    /// A process has exited without a confirmed save.
+    /// A process has exited, and the host could not confirm that it wrote its data to disk first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_unsaved_exit: bool,
 }
@@ -77,7 +79,8 @@ pub struct Started {
     /// The fence at the start, or `None` if clients were not shut out.
     pub(super) fence: Option<Fence>,
     pub(super) files: LiveFiles,
-    /// `binary` is the origin's binary, and the files hold nothing that another one has written.
+    /// This start returned to the origin: `binary` is the origin's binary, and the files hold nothing that
+    /// another binary has written.
     pub(super) is_back_on_own_files: bool,
     /// The records that `verify` found to be missing after this start.
     pub(super) missing: Vec<Loss>,
@@ -192,8 +195,8 @@ impl Restart {
         self.started().map_or(&[], |it| &it.missing)
     }
 
-    /// Whether every record that `verify` found missing may still exist, because the database only fails
-    /// the requests for its model, as a locked vault does.
+    /// Whether all the records that `verify` found missing belong to models whose requests fail, as those
+    /// to a locked vault do. Such records could not be counted, and may still exist.
     pub fn lacks_only_access(&self) -> bool {
         let mut missing = self.missing().iter();
         missing.all(|it| matches!(it.amount, Amount::NotServed { .. }))
@@ -215,12 +218,12 @@ impl Restart {
         }
     }
 
-    /// Whether the newest start was to replace the files with a `--back-up-data` copy.
+    /// Whether the latest start included a restore of the backup, completed or not.
     pub(crate) fn restores_backup(&self) -> bool {
         !matches!(self.files(), Some(Unverified { .. }) | None)
     }
 
-    /// Whether the files may be partly those of a `--back-up-data` copy.
+    /// Whether a restore of the backup is incomplete, so that only some live files may come from it.
     pub(crate) fn is_half_restored(&self) -> bool {
         matches!(self.files(), Some(RestoringBackup(_) | BackupAbandoned))
     }
@@ -240,7 +243,8 @@ impl Restart {
         self.started().map_or(self.origin().binary, |it| it.binary)
     }
 
-    /// Whether `binary` is the last verified one, and the live files are as it has left them.
+    /// Whether `binary` is the origin's binary and is on its *own files*: the live files hold nothing that
+    /// another binary has written, and no restore is incomplete.
     pub(crate) fn has_own_files(&self, binary: Digest) -> bool {
         let is_back = |it: &Started| it.binary == binary && it.is_back_on_own_files;
         binary == self.origin().binary && self.started().is_none_or(is_back) && self.is_restored()
@@ -249,8 +253,9 @@ impl Restart {
     /// Whether `has_own_files` will hold for the task's target once `start` is carried out.
     pub(super) fn leads_to_own_files(&self, start: &Start) -> bool {
         let target = self.task().target;
-        // That is so if the files are already the target's own and stay untouched, if they all
-        // return to the origin's copy, or if a `--back-up-data` copy replaces them.
+        // The three cases: nothing is restored, so the files must already be the target's own. One restore
+        // brings back all of the origin's files, so the target must be the origin's binary. Any other
+        // restore gives the target its own files only if it restores the backup.
         match &start.restores[..] {
             [] => self.has_own_files(target),
             [_] if start.returns_to_origin() => target == self.origin().binary,
@@ -258,14 +263,15 @@ impl Restart {
         }
     }
 
-    /// Whether the task is a rollback that has taken effect, given the `running` binary. Only then
-    /// does `verify` apply a rollback's more lenient checks and its `--accept-loss`.
+    /// Whether the newest attempt is a rollback that has taken effect, given the `running` binary. Only
+    /// then does `verify` use the more lenient checks of a rollback, and the rollback's consent.
     ///
-    /// For example, an update from A to B starts B. `protect` records a rollback to A as the task,
-    /// and that plan is cancelled before the stop. B still runs, and is verified as an update.
+    /// For example, an update from A to B starts B. A rollback to A becomes the newest attempt, but is
+    /// withdrawn before the stop. B still runs, so this returns false, and B is verified as an update.
     pub(crate) fn is_rollback(&self, running: Digest) -> bool {
-        // A restore of single models shows that the rollback took effect. A restore of all files does not,
-        // because the retry of an update makes one too.
+        // The rollback has taken effect if its target or the origin's binary runs, or if selected models
+        // have been restored, which only a rollback does. A restore of all files (`models` is `None`) is no
+        // evidence, because the retry of an update restores all files too.
         let has_restored_models = self.restores().iter().any(|it| it.models.is_some());
         let is_back = running == self.task().target || running == self.origin().binary;
         self.task().is_rollback && (is_back || has_restored_models)
@@ -298,8 +304,8 @@ impl Restart {
         pending.as_ref().filter(|_| task.target == binary)
     }
 
-    /// Whether the live files must still be copied as the origin's: there is no such copy yet, and no other
-    /// binary has run on them. This also holds if the origin's own binary was started again.
+    /// Whether the host still has to make the origin's copy from the live files. That is so if the copy
+    /// does not exist yet, and the origin's binary is the last one that ran on those files.
     pub(crate) fn needs_origin_copy(&self) -> bool {
         self.origin().copy.is_none() && self.last_binary() == self.origin().binary
     }

@@ -1,6 +1,8 @@
-//! Runs the trials that a `Check` needs when it compares the database's record counts from before and
-//! after a restart. A *trial* starts a binary on a scratch copy of some files, and returns its `Reading`:
-//! the record counts of each *model* (kind of data).
+//! Runs the trials that a `Check` needs. A `Check` compares the database's record counts from before and
+//! after a restart, and *fails the node* if records are missing, which can lead to a rollback.
+//!
+//! A *trial* starts a binary on a scratch copy of some files, and returns its `Reading`: the record counts
+//! of each *model* (kind of data).
 //!
 //! A trial serves one of two purposes here:
 //!
@@ -25,9 +27,9 @@ use crate::data::procedure::questions::run_trial;
 use crate::data::records::Restart;
 
 impl<H: DataHost> Check<'_, H> {
-    /// Runs a control trial. The outcome is empty if this host cannot run it. If the trial was
-    /// interrupted, for example by an I/O error, this fails instead, so that a fault of the host does not
-    /// fail the release.
+    /// Runs a control trial. If this host cannot run trials, the result is an empty outcome. If the trial
+    /// broke off, for example on an I/O error, the result is that error, so that the caller can repeat the
+    /// check and need not blame the release for a fault of the host.
     pub(crate) async fn control_trial(&mut self, trial: &Trial) -> Result<TrialOutcome, DataError> {
         match run_trial(self.host, self.restart.task(), trial).await {
             Err(why @ DataError::Failed { .. }) => Err(why),
@@ -35,12 +37,15 @@ impl<H: DataHost> Check<'_, H> {
         }
     }
 
-    /// Sets `Expected::control` to the counts that a rollback would recover, wherever `verdict` has found
-    /// a loss. Each part of `expected` holds the counts that some models should have. Its `source` is the
-    /// copy that a rollback would restore, and the binary that would read it.
+    /// Finds out how many of the missing records a rollback would recover.
     ///
-    /// `actual` is the count of the running database. The trials run after that count, so a record that
-    /// had expired by then is missing from the trials too.
+    /// `actual` is the count of the running database. Each *part* of `expected` holds the counts that a
+    /// group of models should have. `verdict` is the result of a first comparison of the two. For each part
+    /// that has lost records, this runs a control trial on the part's `source` (the copy that a rollback
+    /// would restore, and the binary that would read it), and stores the counts in the part's `control`.
+    ///
+    /// The trials run after `actual` was counted, so a record that had expired by then is missing from them
+    /// too.
     pub(super) async fn add_controls(
         &mut self,
         actual: &Reading,
@@ -61,24 +66,26 @@ impl<H: DataHost> Check<'_, H> {
                 let trial = Trial::new(&Files::Copy(copy), &[reader]);
                 let may_be_harmless = |loss| is_explained(loss, &part.reading, &part.reading);
                 let outcome = match self.control_trial(&trial).await {
-                    // The trial was interrupted, and expiry or a client's deletion may explain every
-                    // missing record. Without a control they would count as lost, so return the error,
-                    // which makes the host repeat the check.
+                    // The trial broke off. Without a control, the missing records count as lost. If expiry
+                    // or a client's deletion could explain all of them, that would be unfair to the
+                    // release, so return the error, which makes the host repeat the check.
                     Err(why) if verdict.missing.iter().all(may_be_harmless) => return Err(why),
                     outcome => outcome.unwrap_or_default(),
                 };
                 let recovered = outcome.reading().ok();
                 part.control = recovered.map(|it| it.only(|model| shrunk.contains(model)));
-                // After a restart of the same binary or a rollback, there is no other binary to return
-                // to. Clear `source`, because records that may have expired do not fail a part without
-                // one. They are then tolerated even on a host that cannot run the trial.
+                // If a part has a `source` but no control, the comparison assumes that a rollback would
+                // recover its records, and fails the node. After a restart of the same binary or a
+                // rollback, however, there is no other binary to return to. Clearing `source` makes the
+                // comparison tolerate records that may have expired, even if the trial could not run.
                 if reader == self.binary || restart.is_rollback(self.binary) {
                     part.source = None;
                 }
             } else if is_same_binary_without_copy {
-                // With the same binary and no copy, a rollback could recover nothing, so `actual` serves
-                // as the control. A model with a damaged file gets no control, so that it still fails the
-                // node. Clients would otherwise return and overwrite that file.
+                // The binary is unchanged and there is no copy, so a rollback would find exactly what the
+                // database has now. `actual` is therefore the control, and the loss does not fail the node.
+                // A model with a damaged file gets no control, because it must fail the node: clients would
+                // otherwise return, and their writes would overwrite that file.
                 let damaged = models_of(&part.reading.damaged_by(actual));
                 part.control = Some(actual.only(|it| shrunk.contains(it) && !damaged.contains(it)));
             }
@@ -86,18 +93,21 @@ impl<H: DataHost> Check<'_, H> {
         Ok(())
     }
 
-    /// Counts the origin's copy in a trial, because the origin could not be counted while it ran. It
-    /// tries the origin's binary first and, if that does not start, the binary that runs now. Returns the
-    /// reading and the period in which clients were shut out (`fence`) when the copy was made, or `None`
-    /// if there is no copy or neither binary yields a reading.
+    /// Counts the origin's copy in a trial. This is needed if the host could not count the database before
+    /// the restart. It tries the origin's binary first and, if that does not start, the binary that runs
+    /// now.
+    ///
+    /// Returns the reading, with the ID of the period without clients (`fence`) in which the copy was made.
+    /// Returns `None` if there is no copy or neither binary yields a reading.
     pub(super) async fn read_origin(&mut self) -> Result<Option<Counted>, DataError> {
         let origin = self.restart.origin();
         let Some((copy, fence)) = origin.copy.clone() else {
             return Ok(None);
         };
-        // If only a refused login prevented the count, the origin's binary is known to start. The new
-        // binary must not stand in for it then: records that the new binary cannot read would be missing
-        // from both counts, and their loss would go unnoticed.
+        // If the count before the restart failed only because the host's login was refused, the origin's
+        // binary was serving, and should start in a trial too. The new binary must not replace it then:
+        // records that the new binary cannot read would be missing from both counts, and their loss would
+        // go unnoticed.
         let needs_origin_binary = origin.refused_login
             && origin.binary != self.binary
             && !self.restart.policy_for(self.binary).skip_rehearsal;
@@ -113,8 +123,9 @@ impl<H: DataHost> Check<'_, H> {
         Ok(None)
     }
 
-    /// Returns what a binary reads from the files in a trial. Returns `None` if the binary does not start or
-    /// this host cannot run the trial, and an error if a later attempt may succeed.
+    /// Returns what `binary` reads from `files` in a trial. Returns `None` if the database has no data
+    /// directory, the binary does not start, or this host cannot run the trial. Returns an error if a later
+    /// attempt may succeed (`may_pass`), unless `is_waived` excuses that error.
     pub(super) async fn read(
         &mut self,
         files: Files,
@@ -135,8 +146,9 @@ impl<H: DataHost> Check<'_, H> {
         }
     }
 
-    /// Whether `--skip-rehearsal` waives a trial that failed for this reason. The flag exists for hosts
-    /// that are too small for trials, so it excuses only a lack of memory or disk space.
+    /// Whether the check may go on without a trial that failed with `why`. That requires
+    /// `--skip-rehearsal`. The flag exists for hosts that are too small for trials, so it excuses only a
+    /// lack of memory or disk space.
     fn is_waived(&self, why: &DataError) -> bool {
         let restart = self.restart;
         let running = match restart {
@@ -145,8 +157,9 @@ impl<H: DataHost> Check<'_, H> {
         };
         let is_host_too_small = match why {
             DataError::NoMemory { .. } => true,
-            // An update that can be rolled back has already checked that there is room for another copy,
-            // so a lack of space does not show that its host is too small.
+            // Before an update that can be rolled back, the host has confirmed that its disk has room for
+            // another copy. If the disk is full now, the host is not too small, and the trial must be
+            // retried.
             DataError::NoRoom { .. } => !restart.can_roll_back(running),
             _ => false,
         };
