@@ -12,9 +12,10 @@
 //!                          Executor --> protection, and the other host crates
 //! ```
 //!
-//! The driver reads the node's intent from the replicated state. It asks the leader for a permit
-//! before it drains or restarts the database, and it records its progress in the ledger. Nothing
-//! here decides which node is updated or depends on how the cluster is reached.
+//! The `Driver` is the agent's main loop. It reads the node's intent from the replicated state, asks the
+//! leader for a permit before it drains or restarts the database, and records its progress in the ledger.
+//! It performs all local I/O through the `HostEffects` trait, which the `Executor` implements. Nothing here
+//! decides which node is updated or depends on how the cluster is reached.
 //!
 //! | Area | Modules |
 //! |---|---|
@@ -23,14 +24,14 @@
 //! | The built-in process manager | `supervisor` |
 //! | Health checks, and readiness for load balancers | `availability` |
 //! | The checks and copies that keep the data across a restart | `protection` |
-//! | What a restart would lose or refuse, for a plan's preview | `forecast` |
+//! | For a plan's preview: what a restart would lose, and whether the host would refuse it | `forecast` |
 //! | Jobs that need root outside the daemon's sandbox | `helper` |
 //! | Conversion of the host's files after an upgrade of aegis-updates | `migration` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
 
-// Some `pub` items are exported only by the `testing` module below. Without that feature, this lint
-// would report them, so it is enabled only with the feature.
+// Some `pub` items are exported only by the `testing` module below. Without the `testing` feature,
+// `unreachable_pub` would report them, so that lint is enabled only with the feature.
 #![cfg_attr(feature = "testing", warn(unreachable_pub))]
 
 mod agent;

@@ -16,7 +16,7 @@ use aegis_updates_node::host_machine::Ledger;
 use crate::supervisor;
 
 /// Reads and writes the ledger, and updates the *allowlist* from it. The allowlist is a separate file that
-/// names the binaries which the built-in supervisor may start.
+/// names the binaries which the supervisor, the built-in process manager, may start.
 #[derive(Debug, Clone)]
 pub struct LedgerFile {
     file: Arc<Mutex<MirroredFile>>,
@@ -61,8 +61,9 @@ impl LedgerFile {
     /// Loads the ledger of `node`, or returns a new one if there is no file. Fails if the stored ledger
     /// belongs to another node.
     ///
-    /// Also fails if both copies are damaged. A new ledger would forget the newest generation, the counter
-    /// that increases with each of the node's intents, so the host could act on an outdated intent.
+    /// Also fails if both copies are damaged, instead of starting with an empty ledger. The ledger records
+    /// the newest generation, the counter that increases with each of the node's intents. Without that
+    /// number, the host could act on an outdated intent.
     pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
         let file = self.file.locked();
         let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
@@ -78,7 +79,7 @@ impl LedgerFile {
         }
     }
 
-    /// Saves the ledger durably.
+    /// Saves the ledger durably, and rewrites the allowlist if the binaries that may start have changed.
     ///
     /// The allowlist is written first. Once the ledger is saved, the host may stop the database, and the
     /// supervisor must then already be allowed to start the next binary.

@@ -1,16 +1,19 @@
 //! Schedules the commands around a database restart so that the host's own firewall does not block them.
 //!
-//! During a restart, firewall rules (the *fence*) shut the database's clients out. They also block the
-//! systemd units that depend on the database, the operator's `after_start` hook, and the commands that
-//! the process manager runs after a start. If the restart waited for such a command while the command
-//! waited for the fence to end, neither would finish. Therefore:
+//! During a restart, firewall rules (the *fence*) shut the database's clients out. The rules also divert
+//! the writes that peers replicate, which the host stores and replays after the restart.
+//!
+//! The fence also blocks the systemd units that depend on the database, the operator's `after_start` hook,
+//! and the commands that the process manager runs after a start. If the restart waited for such a command
+//! while the command waited for the fence to end, neither would finish. Therefore:
 //!
 //! - Dependent units stop before the fence is raised, and start after it has ended.
 //! - The commands that follow a start run in the background, and their results are collected once clients
 //!   are let in.
 //!
-//! The last three methods change the fence when a restart goes wrong. The fence belongs to the
-//! `protector`, which runs the host's data checks. Without a protector, there is no fence.
+//! This file also lifts the fence when a restart goes wrong (`step_aside`, `step_back` and `review_fence`).
+//! The fence belongs to the `protector`, which runs the host's data checks. Without a protector, there is
+//! no fence.
 
 use aegis_updates_host_managers::ManagerError;
 use aegis_updates_model::base::digest::Digest;
@@ -28,9 +31,9 @@ impl Executor {
             .is_some_and(|it| it.fence.shuts_clients_out())
     }
 
-    /// Stops the dependent units before the fence is raised, while they can still finish their writes. If
-    /// that fails, they stop together with the database. Does nothing if this database gets no fence, or
-    /// if the fence is already up.
+    /// Stops the dependent units before the fence is raised, while they can still finish their writes. A
+    /// failure is only logged, because the units then stop together with the database. Does nothing if the
+    /// host cannot shut this database's clients out, or if the fence is already up.
     pub(super) async fn stop_dependents(&self, time_limit: Millis) {
         if !self.adapter.can_refuse_clients() || self.shuts_clients_out() {
             return;
@@ -60,7 +63,8 @@ impl Executor {
                 )
         };
         let protector = self.protector.as_ref();
-        // The host has "given up" if it neither works on a restart nor expects a rollback.
+        // After a failed restart, the ledger may still show a restart in progress. If the host has stopped
+        // working on it and expects no rollback (`has_given_up`), no new fence will be raised.
         let may_raise_fence = self.adapter.can_refuse_clients()
             && protector.is_some_and(|it| !it.fence.has_given_up());
         // Until the executor has seen the ledger, it must assume that a restart is in progress.
@@ -76,8 +80,8 @@ impl Executor {
         }
         self.process.start_dependents().await
     }
-    /// Waits for the `after_start` hook of the process that is being verified. Returns at once if the
-    /// node is not being verified, or if no process is found.
+    /// Waits for the `after_start` hook of the new database process. Returns at once if no process is
+    /// found, or if the update is not in `Step::Verifying`, the step that follows the start.
     pub(super) async fn await_hook(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout() else {
             return Ok(());
@@ -93,8 +97,8 @@ impl Executor {
     }
 
     /// Waits for the `after_start` hook and for the commands that the process manager runs after a
-    /// start, such as `ExecStartPost=`. Their failure fails an update. It never fails a rollback, which
-    /// must bring the node back into service. Does nothing unless the node is being verified.
+    /// start, such as `ExecStartPost=`. If one of them fails, an update fails too. A rollback ignores the
+    /// failure, because it must bring the node back into service. Does nothing outside `Step::Verifying`.
     pub(super) async fn collect_start(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout() else {
             return Ok(());
@@ -117,8 +121,9 @@ impl Executor {
         // manager then stops the database, the health checks after the update notice the exit.
         let manager = manager.unwrap_or(Ok(()));
         hook.and(manager.map_err(|error| Failure {
-            // `is_own` blames the host, and not the release. The release has passed its verification, and
-            // the command may have failed only because the fence made it wait.
+            // `is_own` blames the failure on this host, and not on the release. The release has passed its
+            // verification, and the command may have failed only because the fence blocked its connection
+            // to the database.
             is_own: true,
             ..Failure::new(FailureKind::Permanent, error.to_string())
         }))
@@ -130,8 +135,9 @@ impl Executor {
         is_verifying.then_some(latest.work()?.intent.deadlines.start)
     }
 
-    /// Removes the firewall rules before a rollback's last attempt to start `binary`. Even this previous
-    /// binary has failed to start with the rules in place, so the rules may be the cause.
+    /// Removes the firewall rules before a rollback's last attempt to start `binary`, the previous binary.
+    /// It used to run on this host but now fails to start, so the rules may be the cause. The rules stay if
+    /// the data files are not as `binary` left them.
     pub(super) async fn step_aside(&self, binary: Digest) {
         if let Some(protector) = &self.protector
             && let Err(why) = protector.fence.step_aside(binary).await
@@ -140,9 +146,9 @@ impl Executor {
         }
     }
 
-    /// Ends the attempt that `step_aside` began. The host intercepts and stores the peers' replicated
-    /// writes again, but clients stay admitted. `has_started` is true if the attempt started the
-    /// database.
+    /// Ends the attempt that `step_aside` began. The host stores the peers' writes again, but clients stay
+    /// admitted. `has_started` is true if the database started without the rules. The host then reports the
+    /// rules as the cause of the earlier failures.
     pub(super) async fn step_back(&self, has_started: bool) {
         if let Some(protector) = &self.protector
             && let Err(why) = protector.fence.step_back(has_started).await
@@ -151,8 +157,8 @@ impl Executor {
         }
     }
 
-    /// After a failed restart, lets clients in if the fence no longer protects any data. Called
-    /// every second.
+    /// If the host has given up on a failed restart and clients are still shut out, checks whether the
+    /// fence must stay to protect the data, and otherwise lets clients in. Called every second.
     pub(super) async fn review_fence(&self) {
         let probe = self.latest.borrow().probe.clone();
         if let Some((protector, probe)) = self.protector.as_ref().zip(probe)

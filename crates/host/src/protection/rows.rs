@@ -2,9 +2,9 @@
 //! that a node has missed.
 //!
 //! A table has two counts. Its *stored* rows include rows that a transaction has deleted, and one cheap
-//! request *lists* them for all tables. Its *live* rows exclude the deleted ones, and counting them
-//! takes at least one SQL query per table. Aegis limits the rate of requests, so one comparison may
-//! send only 40 queries to a node.
+//! request *lists* that count for all tables. Its *live* rows exclude the deleted ones, and counting them
+//! takes at least one SQL query per table. Aegis limits the rate of requests, so `RowCounter` sends at most
+//! 40 queries to a node in one comparison.
 //!
 //! A write that has not reached every node yet also makes counts differ. A difference is therefore
 //! reported only if it is still there when the tables are read again.
@@ -32,8 +32,8 @@ use super::site::Site;
 const CONFIRMATION_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(750)];
 /// How long a replicated write may take to arrive, including its retries.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
-/// `Depth::Full` counts the live rows of every table only if no node has more tables than this.
-/// Otherwise the limited queries are reserved for the tables whose stored rows differ.
+/// `Depth::Full` counts the live rows of every table only if no node has more tables than this. With more
+/// tables, the 40 queries are spent only on the tables whose stored rows differ.
 const FULL_TABLES_MAX: usize = 24;
 
 /// Selects the tables whose live rows a comparison counts.
@@ -41,7 +41,8 @@ const FULL_TABLES_MAX: usize = 24;
 enum Depth {
     /// Counts only the tables whose stored rows differ between nodes.
     Quick,
-    /// Counts every table, and so also finds rows that a transaction has deleted on only one node.
+    /// Counts every table (see `FULL_TABLES_MAX`). This also finds rows that a transaction has deleted on
+    /// only one node, which leave the stored rows equal.
     Full,
 }
 
@@ -67,8 +68,9 @@ pub async fn compare_all(aegis: &Aegis, address: &str, peers: &[Peer]) -> Compar
     nodes.compare(&RowGaps::default()).await
 }
 
-/// Compares the tables during a plan, and returns the differences other than those already `known`. If
-/// the stored rows are equal on all nodes, this takes only one request per node.
+/// Compares the tables during a plan. Returns the differences, other than those in `known`, which an
+/// earlier comparison found. If the stored rows are equal on all nodes, this takes only one request per
+/// node. For any database but Aegis, the result is empty.
 pub(super) async fn compare_for_plan(site: &Site, known: &RowGaps) -> Comparison {
     let Ok(aegis) = site.adapter.as_aegis() else {
         return Comparison::default();
@@ -78,15 +80,15 @@ pub(super) async fn compare_for_plan(site: &Site, known: &RowGaps) -> Comparison
     nodes.compare(known).await
 }
 
-/// Lists the stored rows of each table on this node and on its peers. Implements
-/// `DataHost::table_counts`.
+/// Lists the stored rows of each table on this node and on its peers, for `DataHost::table_counts`. The
+/// data checks compare the lists from before and after an outage, to find the writes missed in between.
 ///
-/// Returns `None` if the database receives no replicated writes: it is not Aegis, its arguments
-/// (`launch`) name no peers, or it rejects their writes. Unless `sampling` is `Once`, this first waits
-/// for the writes in flight.
+/// Returns `None` if the database receives no replicated writes: it is not Aegis, its command line
+/// (`launch`) names no peers, or it rejects the peers' writes. Unless `sampling` is `Once`, this first
+/// sleeps for `IN_FLIGHT`, so that writes on their way can arrive.
 ///
-/// Stored rows are enough here. A transaction's deletion leaves them unchanged, so it causes no
-/// difference, although Aegis does not replicate it.
+/// Stored rows suit this purpose. Aegis does not replicate a deletion inside a transaction, so the live
+/// rows can differ without any outage. Such a deletion leaves the stored rows equal.
 pub(super) async fn table_counts(
     site: &Site,
     launch: Option<&Launch>,
@@ -110,7 +112,7 @@ pub(super) async fn table_counts(
 }
 
 /// Whether the database accepts its peers' writes. Peers use plain HTTP and never log in, so a database
-/// with users or TLS rejects them.
+/// with users or TLS rejects them. Fails if the database's response does not show which is the case.
 async fn accepts_writes(site: &Site) -> Result<bool, DataError> {
     let accepts = site.adapter.accepts_replication().await;
     accepts.ok_or_else(|| DataError::failed("the database has not listed its tables"))

@@ -1,11 +1,11 @@
 //! Remembers for how long an Aegis server has not responded. Without this, each step in the rollback of a
 //! hung server would wait for its own timeout.
 //!
-//! A *silence* is a period in which one process responds to no health probe. It does not prove a hang: a
-//! probe gives up after two seconds, and an overloaded server may still respond to a *count* of its
-//! records, which waits longer. During a silence, the tracker therefore sends the first request of a
-//! count in the background. The server *hangs* if that request also gets no response, and the silence has
-//! lasted for `STALL_MAX`.
+//! A *silence* is a period in which one database process responds to no health probe. It does not prove a
+//! hang: a probe gives up after two seconds, and an overloaded server may still respond to a request for a
+//! *count* of its records, which has a longer timeout. During a silence, the tracker therefore sends one
+//! cheap count request in the background. The server *hangs* if that request also gets no response, and the
+//! silence has lasted for `STALL_MAX`.
 
 use std::sync::Arc;
 
@@ -64,12 +64,14 @@ impl SilenceTracker {
             let earlier = tracked.take();
             *tracked = silence.map(|silence| Tracked {
                 silence,
+                // Keep the background request's error only if the same silence continues.
                 unanswered_count: earlier
                     .filter(|it| it.silence.since_ms == silence.since_ms)
                     .and_then(|it| it.unanswered_count),
             });
         });
-        // A server that is still starting refuses the connection at once, and needs no such request.
+        // Send the request only after a probe that timed out. A probe that fails at once, as when a
+        // starting server refuses the connection, does not suggest a hang.
         let has_timed_out = probe.waited_ms >= timeout.0;
         if let Some(silence) = silence.filter(|it| has_timed_out && it.has_lasted(COUNT_AFTER)) {
             self.try_count(silence, adapter.clone());
@@ -110,7 +112,8 @@ impl SilenceTracker {
             .is_some_and(|it| it.unanswered_count.is_some())
     }
 
-    /// Waits until the server hangs, and returns the error with which a count would fail.
+    /// Waits until the server hangs, and returns the background request's error. A caller can fail with
+    /// that error at once, instead of waiting for its own request to time out.
     pub(crate) async fn await_hang(&self) -> DataError {
         let mut changes = self.tracked.subscribe();
         loop {

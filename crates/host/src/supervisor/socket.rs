@@ -18,15 +18,17 @@ use super::protocol::{Reply, Request};
 
 /// The size limit of a message, far above any real request or reply.
 const LINE_MAX: u64 = 64 * 1024;
-/// How often the supervisor checks that its socket file still exists, and recreates it if not. A daemon
-/// that finds no socket spawns a second supervisor, and waits for a socket to appear. The second
-/// supervisor exits because the first holds the supervisor's lock file, so the first must recreate the
-/// socket before that wait times out.
+/// How often the supervisor checks that its socket file still exists, and recreates it if not.
+///
+/// The interval must be short. If the file is missing, the daemon assumes that no supervisor runs, spawns
+/// another, and waits a limited time for the socket. The new supervisor exits at once, because the running
+/// one holds the lock file. Only the running one can therefore recreate the socket in time.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request and the channel for its reply.
 pub(crate) type Command = (Request, oneshot::Sender<Reply>);
 
+/// Returns the socket's path in `data_dir`, the supervisor's directory.
 pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("supervisor.sock")
 }
@@ -104,6 +106,7 @@ async fn accept(
     }
 }
 
+/// Replies to each request on one connection, until the daemon closes it or the event loop ends.
 async fn serve_connection(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);

@@ -1,7 +1,7 @@
 //! Tracks this host's *contact* with the cluster: evidence that the Raft log still commits entries. The
 //! driver, the daemon's loop around the host state machine, passes that evidence as `Input::Contact`.
 //!
-//! A host without contact gets no instructions from the leader, and its database may be cut off from its
+//! A host without contact receives no new intents or permits, and its database may be cut off from its
 //! peers too. All times are on the host's boot-time clock.
 
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, ISOLATED_AFTER, RECONNECT_GRACE};
@@ -51,7 +51,8 @@ impl Contact {
 }
 
 impl StepContext<'_> {
-    /// Whether this host has seen the cluster commit since this daemon started.
+    /// Whether this host has seen the cluster commit since this daemon started. Until it has, its ledger
+    /// may describe work that ended long ago, so the host does not stop a healthy database.
     pub(super) fn has_contact_since_start(&self) -> bool {
         self.memory.contact.last_ms() > self.memory.started_ms
     }
@@ -63,9 +64,10 @@ impl StepContext<'_> {
         last_ms.is_some_and(|at_ms| self.elapsed(at_ms) >= ISOLATED_AFTER.0)
     }
 
-    /// Whether the contact is interrupted, or has resumed within the last `RECONNECT_GRACE`. That grace
-    /// period is needed because, after a partition, a database can take longer than its daemon to reach
-    /// its peers again.
+    /// Whether the contact is interrupted, or has resumed within the last `RECONNECT_GRACE`. If so, the
+    /// network and not the release may be why a replicating database is unhealthy. The grace period is
+    /// needed because, after a partition, a database can take longer than its daemon to reach its peers
+    /// again.
     pub(super) fn was_cut_off(&self) -> bool {
         let Contact::Known {
             last_ms,

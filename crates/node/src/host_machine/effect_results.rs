@@ -1,10 +1,10 @@
 //! Records what a finished effect (an operation on the host) has changed. This applies to every effect,
 //! whether an update, a cleanup or a recovery started it.
 //!
-//! The host compares each health probe with `ledger.expected`, the process and binaries that it
-//! expects, to detect changes by others. That field is updated here, so that the host's own change does
-//! not look external. The last probe is updated too, because reports include it until the next probe
-//! arrives.
+//! The host detects changes by others by comparing each health probe with `ledger.expected`, the process
+//! and binaries that it expects. That field is updated here, so that the host's own change does not look
+//! external. The cached result of the last probe (`memory.probe`) is updated too, because the host's
+//! reports to the cluster use it until the next probe arrives.
 //!
 //! The *prepared* binary is a verified file beside the install path, which a *swap* renames over the
 //! installed binary.
@@ -19,14 +19,16 @@ use super::input::{EffectOutput, Failure, Process};
 use super::runs::{Cause, Starter};
 use super::{binaries, data_checks, drain};
 
-/// Records the result of `effect`. Most failures change nothing here, and are handled by the effect's
-/// caller.
+/// Records the result of `effect`. The code that started an effect handles its failure. Only two failures
+/// are also recorded here, for the operator: that of the data check after a start (`Compare`), and that of
+/// the export of the database's secrets before a reboot (`Flush`).
 pub(super) fn record(
     context: &mut StepContext,
     effect: &Effect,
     result: &Result<EffectOutput, Failure>,
 ) {
-    // These effects can replace or remove the prepared binary, even if they fail.
+    // These effects can replace or remove the prepared binary, even if they fail. Forget that its digest
+    // was verified, so that the host checks the file again before a swap.
     if matches!(
         effect,
         Effect::Stage { .. } | Effect::CheckBackup { .. } | Effect::Prepare { .. }
@@ -61,7 +63,7 @@ fn record_success(context: &mut StepContext, effect: &Effect, output: &EffectOut
         (Effect::Stop { .. }, output) => {
             context.ledger.runs.record_end(Cause::Host, context.now.ms);
             set_process(context, None, None);
-            // A stop returns a finding for the operator only if the host had to kill a hung database.
+            // A stop returns a note for the operator only if the host had to kill a hung database.
             if let EffectOutput::Data(outcome) = output {
                 data_checks::report_outcome(context, outcome.clone());
             }
@@ -88,11 +90,12 @@ const fn record_undrain(context: &mut StepContext) {
 
 /// Records that the prepared binary was renamed over the installed one.
 fn record_swap(context: &mut StepContext, digest: Digest) {
-    // An irreversible release counts as the last good binary from now on, because the previous one
-    // could corrupt the migrated data.
+    // Automatic recovery returns to the last good binary. In an update that cannot be rolled back, the new
+    // binary takes that role at once, because the previous one could corrupt the migrated data.
     binaries::record_irreversible_install(context, digest);
     set_prepared(context, None);
     context.ledger.expected.installed = Some(digest);
+    // The swap has overwritten any binary that was installed outside aegis-updates.
     context.ledger.binaries.external = None;
     if let Some(probe) = &mut context.memory.probe {
         probe.database.installed = Some(digest);
@@ -102,18 +105,20 @@ fn record_swap(context: &mut StepContext, digest: Digest) {
 /// Records that this host has started `process` from the binary `digest`.
 fn record_start(context: &mut StepContext, process: Process, digest: Digest) {
     set_process(context, Some(process), Some(digest));
-    // The process manager's restart count is read again, so that this start does not look like a crash.
+    // The host detects crashes by a rise in the process manager's restart count. Forget the earlier count,
+    // so that this start does not look like a crash.
     context.memory.exits.restart_count_baseline = None;
     let ledger = &mut *context.ledger;
     let starter = match ledger.step() {
-        // If a rollback's binary keeps exiting, the host starts it once more without the firewall rules
-        // (see `fence`). That start happens in `Verifying`, and belongs to the plan too.
+        // A plan normally starts the database in `Restarting`. It starts it in `Verifying` if a rollback's
+        // binary keeps exiting, to try once more without the firewall rules that shut clients out.
         Some(Step::Restarting | Step::Verifying) => Starter::Plan,
         _ => Starter::Recovery,
     };
     ledger
         .runs
         .record_start(process, digest, starter, context.now.ms);
+    // The installed binary has now run, so it no longer waits for its first start or for a restore.
     ledger.binaries.swapped = false;
     ledger.binaries.awaiting_restore = None;
     // `missing_data` is set if the data checks found records missing in the previous process. That

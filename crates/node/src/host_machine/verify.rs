@@ -10,6 +10,7 @@
 //!   before the restart.
 //! - *Host checks* are the plan's hooks and the checks in the host's configuration.
 //! - A *baseline* is the time at which a peer database last saw this node's old process.
+//! - To *undrain* is to undo the drain that took the database out of service before its restart.
 
 use std::collections::BTreeMap;
 
@@ -55,13 +56,12 @@ pub struct PeerEvidence {
 }
 
 impl Work {
-    /// Returns how much earlier than usual the comparison may start, or `None` if it starts at the usual
-    /// time.
+    /// Returns how long the comparison must wait before it counts records, because it has started early.
+    /// Returns `None` if it starts at the usual time.
     ///
-    /// Verification needs several healthy probes, and the comparison usually starts when only one is
-    /// missing. The first attempt at an update's comparison starts when two are missing. The host spends
-    /// that extra probe interval only on listing the files, so it counts no record earlier than usual. A
-    /// rollback gets no extra time, because its probes follow each other closely.
+    /// Verification needs several healthy probes, and the comparison usually starts with one probe to go.
+    /// In an update, its first attempt starts with two to go, and uses the extra probe interval only to
+    /// list the data files. A rollback does not start early, because its probes follow each other closely.
     pub fn comparison_lead(&self) -> Option<Millis> {
         let deadlines = &self.intent.deadlines;
         let is_first_attempt =
@@ -115,9 +115,9 @@ fn finish_verification(context: &mut StepContext, work: &Work, probe: &HealthPro
 /// Whether enough probes have passed to start the comparison while verification waits for the remaining
 /// ones. That overlap shortens the time out of rotation.
 ///
-/// The comparison must not pass before the second-to-last probe. Until it passes, a rollback can restore all
-/// files from the copy that was made before the restart, and a release that fails an early probe should get
-/// that rollback.
+/// The comparison must not pass while two or more probes are still to come. Until it passes, a rollback can
+/// restore every data file from the copy that was made before the restart. A release that fails one of its
+/// first probes should still get that complete restore.
 fn may_compare_early(context: &StepContext, work: &Work, required_probes: u32) -> bool {
     let probes_left = if work.comparison_lead().is_some() {
         2
@@ -141,9 +141,9 @@ fn describe_wrong_version(work: &Work, probe: &HealthProbe) -> String {
 /// Waits for further probes, or fails the work if the verify timeout has passed.
 fn wait_or_time_out(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
-    // `changed_ms` is when the host's last action, such as a data check, ended. Extend the timeout so that
-    // it runs from then, because the time and load of those actions are not the release's fault.
-    // `verify_data` limits how often a check is repeated, so the timeout still expires.
+    // The timeout runs from the end of the host's last action (`changed_ms`), such as a data check, because
+    // the time and load of those actions are not the release's fault. `verify_data` limits how often a
+    // check is repeated, so the timeout still expires.
     let own_ms = context.memory.changed_ms.saturating_sub(work.since_ms);
     let timeout = Millis(deadlines.verify.0.saturating_add(own_ms));
     if context.elapsed(work.since_ms) < timeout.0 {
@@ -213,7 +213,8 @@ fn await_peer_contact(context: &mut StepContext, work: &Work, timed_out: bool) -
     if matches!(work.intent.goal, Goal::Rollback { .. }) {
         return accept_own_health(context);
     }
-    // If no peer lists this node at all, stop waiting and rely on the node's own health.
+    // Some databases list no peers, so waiting could never succeed. If no peer has listed this node after
+    // `PEER_LISTING_TIMEOUT` or by the step's timeout, rely on the node's own health.
     let peers_had_time =
         has_peer_baseline(work) && context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0;
     if !is_listed_by_any_peer(work.peers.baselines.as_ref()) && (timed_out || peers_had_time) {
@@ -263,8 +264,9 @@ fn await_catch_up(
     }
 }
 
-/// Whether a hard fork must keep this node out of rotation until every node is verified. Otherwise
-/// clients could write to a release that is rolled back because another node fails to start it.
+/// Whether this node must stay out of rotation until every node is verified. That applies in a *hard fork*,
+/// a plan that updates all nodes together, and rolls all back if one fails. Without the wait, clients could
+/// write to a release that is then rolled back because of another node.
 fn waits_for_others(context: &StepContext, work: &Work) -> bool {
     let applied = context.memory.applied.as_ref();
     let has_unverified_peers = applied.is_none_or(|applied| applied.others_unverified);
@@ -368,8 +370,8 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
     }
     // A rollback skips the host checks, so that a broken check cannot block it.
     if is_rollback || SoakPart::from(work.progress.part) == SoakPart::Done {
-        // Report whether clients' SQL statements fail more often than before the update. That may have to
-        // wait for a new reading of the database's counters.
+        // Report whether clients' SQL statements fail more often than before the update. `conclude_soak`
+        // returns false while it waits for current statement counters from the database.
         if !statements::conclude_soak(context, work) {
             return Flow::Wait;
         }
@@ -382,8 +384,8 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
 ///
 /// A check that reports a failure (`FailureKind::Permanent`) is retried for `health_grace`, like an
 /// unhealthy database, and then fails the update. A check that gives no result is retried indefinitely, and
-/// the node's update stays in progress. An outage of the check therefore neither rolls back a good release
-/// nor lets a bad one continue.
+/// the node's update stays in progress. A check that is itself out of order therefore neither rolls back a
+/// good release nor lets a bad one continue.
 fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
     let Some(failure) = &work.progress.failure else {
         return context.run_for_work(Effect::Check {

@@ -6,16 +6,19 @@
 //! |---|---|
 //! | Hold | The daemon's order for a restart: store the peers' writes, and shut clients out |
 //! | Fence | A period of a hold in which firewall rules let no client reach the database. Record counts from before and after the restart are then comparable |
-//! | Fence source | The source address that passes the fence. The daemon's own requests use it |
+//! | Fence source | The source IP address that the rules let through a fence. The daemon's own requests use it |
 //! | Marker | A file that tells the daemon to connect from the fence source |
-//! | Release | The end of a hold. The replay may start |
-//! | Standby | After the replay, the listener stays in case the database crashes |
-//! | Dismissal | The end of the standby. The listener exits once it has replayed everything |
-//! | Lease | A file that the daemon touches every second. Its expiry releases and dismisses the listener |
+//! | Release | The daemon's end of a hold, which allows the replay |
+//! | Dismissal | The daemon's order to exit once every stored write is replayed (`Order::Leave`) |
+//! | Lease | A file that the daemon touches every second. Its expiry counts as a release and a dismissal |
 //!
-//! This file has the setup and the main loop. The loop reads the daemon's order from the files in
-//! `control`, gathers the facts, lets the pure function `next_mode` choose who may reach the
-//! database, and has `state` put that mode into effect.
+//! A `Mode` is the set of firewall rules in force. The listener starts in `Standby`, where peers and
+//! clients reach the database, and the peers' writes are stored only if the database's port is closed. A
+//! hold changes to a mode that diverts all peers to the listener. After the replay, the listener returns to
+//! `Standby` in case the database crashes, and after its dismissal it exits in `Off`.
+//!
+//! This file has the setup and the main loop. The loop reads the daemon's order from files (`control`),
+//! lets the pure function `next_mode` choose the mode, and has `state` put that mode into effect.
 //!
 //! The listener never touches the database's files. A stored write is acknowledged only once it is on
 //! disk, and every outcome other than delivery in order is in the report that the daemon reads:
@@ -91,10 +94,10 @@ pub struct ListenerSettings {
     pub bind: IpAddr,
     /// The addresses from which peers connect. Empty if no peer replicates to this node.
     pub peers: BTreeSet<IpAddr>,
-    /// A hold shuts clients out. Otherwise it only stores the peers' writes.
+    /// Whether a hold shuts clients out. If false, a hold only stores the peers' writes.
     #[serde(default)]
     pub refuses_clients: bool,
-    /// Clients that are shut out wait for `CLIENT_WAIT` before they are refused.
+    /// Whether clients that are shut out wait for up to `CLIENT_WAIT`, instead of being refused at once.
     #[serde(default)]
     pub clients_wait: bool,
     /// The load balancers that poll the daemon's HAProxy agent check. They are refused at once,
@@ -123,13 +126,13 @@ struct Listener {
     lease: Lease,
     /// The listener's own client for the database.
     upstream: Upstream,
-    /// Limits the clients' requests that wait in this process.
+    /// Limits how many requests of shut-out clients may wait in this process.
     waiting_slots: Semaphore,
-    /// The writes of waiting clients queue up for this lock, and so reach the database in order of
-    /// arrival. The value is the time at which the write at the head of the line last had to wait.
+    /// Waiting clients' writes take this lock in turn, and so reach the database in order of arrival. The
+    /// value is the last time at which a write that held the lock had to wait.
     turn: Mutex<Instant>,
     state: Mutex<State>,
-    /// The connections that the listener has accepted. The process exits only after them.
+    /// The connections that the listener has accepted. The process exits only after they have closed.
     connections: TaskTracker,
     /// The writes that the listener is forwarding to the database. A fence begins only after they have
     /// ended, because they could still change the record counts.
@@ -146,7 +149,7 @@ pub(crate) async fn run(settings: ListenerSettings, directory: &Path) -> Result<
     let connections = TaskTracker::new();
     let result = listen(settings, &control, connections.clone()).await;
     result.inspect_err(|error| control.record_error(&format!("{error:#}")))?;
-    // The next listener need not wait for these connections.
+    // Unlock first, so that a new listener can start while the remaining connections finish.
     drop(lock);
     connections.close();
     connections.wait().await;
@@ -159,8 +162,9 @@ async fn listen(
     control: &Control,
     connections: TaskTracker,
 ) -> Result<()> {
-    // A killed listener may have left files that claim a fence, or that clients reach the database.
-    // Reset them to the defaults.
+    // The daemon learns the listener's state from files, and a killed listener may have left outdated ones.
+    // Reset them: no fence is up, nobody is exempt from the next fence (`Terms::Everyone`), and the
+    // database is not yet known to be open to peers and clients (`Flag::OPEN`).
     control.lower_fence()?;
     control.confirm_terms(&Terms::Everyone)?;
     control.set(Flag::OPEN, false)?;
@@ -186,7 +190,8 @@ async fn listen(
     };
     state.rules.set(Mode::Standby).await?;
     control.announce()?;
-    // An earlier listener may have left writes undelivered.
+    // An earlier listener may have left writes undelivered. If it left none, the queue is closed, and
+    // writes go straight to the database until `enter` opens a new one for a hold or a crash.
     let facts = Facts {
         has_writes: state.has_writes(),
         ..Facts::default()
@@ -227,17 +232,17 @@ async fn listen(
 impl Listener {
     /// The main loop. Returns once the mode is `Off`.
     async fn follow_daemon(&self) -> Result<()> {
-        // Waits for the clients' running requests to end, and then records the fence. It exists from
-        // the start of a hold until the database is up after the release.
+        // The `raiser` waits for the clients' running requests to end, and then tells the daemon that the
+        // fence is up. It exists from the start of a hold until the database is up after the release.
         let mut raiser: Option<FenceRaiser> = None;
-        // `wanted_at` is when the daemon last needed this listener. `progressed_at` is when the replay
-        // last made progress or could not run. `next_mode` times out on both.
+        // `wanted_at` is when the daemon last needed this listener. Long after that, `next_mode` abandons
+        // the replay. `progressed_at` is when the replay last made progress or could not run.
         let mut wanted_at = Instant::now();
         let mut progressed_at = Instant::now();
         loop {
             let mode = self.state.lock().await.rules.mode();
             let may_replay = mode != Mode::Standby && self.lease.is_released();
-            // The release is read again, because a new restart may have begun during the probe.
+            // Check `is_released` again, because the daemon may have begun a new hold during the probe.
             let mut is_up = may_replay && self.is_database_up().await && self.lease.is_released();
             if is_up {
                 if let Some(raiser) = raiser.take() {
@@ -245,10 +250,10 @@ impl Listener {
                 }
                 is_up = self.replay(&mut progressed_at).await?;
             }
-            // If the replay is stuck for too long, `next_mode` ends the fence to let clients in. That
-            // time counts only while the database's port is open. While it is closed, clients could not
-            // connect anyway, and an unbroken fence proves that a rollback can restore the
-            // data-directory copy without losing a write.
+            // If `progressed_at` gets too old, `next_mode` ends the fence, so that a stuck replay does not
+            // keep clients out. Reset it while the database's port is closed. Clients could not connect
+            // anyway, and keeping the fence proves that none has written, so a rollback can still restore
+            // the copy of the data directory without a loss.
             let database = self.settings.database;
             if !may_replay || source::accepting_socket(database).await.is_none() {
                 progressed_at = Instant::now();
@@ -292,8 +297,9 @@ impl Listener {
         }
     }
 
-    /// Refuses waiting clients once their time is up or the daemon has given up on the restart. It
-    /// runs beside the main loop, so a slow step cannot delay it.
+    /// Switches the rules from making clients wait to refusing them, once `CLIENT_WAIT` has passed or the
+    /// daemon has stopped working on a failed restart (`has_given_up`). `Flag::REFUSED` tells the daemon
+    /// so. This runs beside the main loop, so a slow step there cannot delay it.
     async fn expire_client_wait(&self) -> Result<()> {
         loop {
             sleep(RETRY_PAUSE).await;
@@ -307,12 +313,13 @@ impl Listener {
         }
     }
 
-    /// Suspends the fence while the host's own firewall blocks the fence source. The daemon could not
-    /// verify the database through such a fence, so clients would be shut out indefinitely.
+    /// Tests the fence source every second. If the host's own firewall blocks that address, the main loop
+    /// lets clients in. The daemon could not reach the database to verify it, so keeping the fence would
+    /// shut clients out indefinitely.
     async fn watch_source(&self) -> Result<()> {
         loop {
-            // After a failed restart, the fence may be guarding damaged data. The daemon then decides
-            // when it ends.
+            // After a failed restart, the fence may be keeping clients from damaged data. Skip the test
+            // then, so that only the daemon can end that fence.
             let is_left_to_daemon = self.control.has_given_up()
                 && self.control.shuts_clients_out()
                 && !self.lease.is_released();
@@ -323,7 +330,8 @@ impl Listener {
         }
     }
 
-    /// Tests the fence source, and makes this process and the daemon use it only if it works.
+    /// Tests the fence source, and makes this process and the daemon use it only if it works. An
+    /// inconclusive test, as when the database is down, changes nothing.
     async fn check_source(&self) -> Result<()> {
         let database = self.settings.database;
         let Some(result) = try_source(database).await else {

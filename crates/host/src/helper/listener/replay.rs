@@ -44,9 +44,9 @@ impl Progress {
 }
 
 impl Listener {
-    /// Whether the replay can start, which normally needs a passed health check. Without peers, an open
-    /// port suffices: there is nothing to deliver, and the database may use TLS, which the listener's
-    /// health check does not support.
+    /// Whether the database is ready for the replay, which normally needs a passed health check. If no peer
+    /// replicates to this node, an open port suffices: there is nothing to deliver, and the database may
+    /// use TLS, which the listener's health check does not support.
     pub(super) async fn is_database_up(&self) -> bool {
         match self.settings.peers.is_empty() {
             true => self.upstream.is_listening().await,
@@ -54,18 +54,20 @@ impl Listener {
         }
     }
 
-    /// Delivers the stored statements. Returns true once the queue is empty, or if the daemon has
-    /// suspended the replay for another restart (the lease is not `is_released`). Returns false if the
-    /// database did not handle a statement. Sets `progressed_at` after each statement that it did
-    /// handle.
+    /// Delivers the stored statements, and sets `progressed_at` after each one that the database runs.
+    ///
+    /// Returns false if the database has stopped accepting statements, so that the caller tries again
+    /// later. Returns true once nothing is left to deliver, or if the daemon has suspended the replay for
+    /// another restart (`is_released` is false).
     pub(super) async fn replay(&self, progressed_at: &mut Instant) -> Result<bool> {
-        // Each call measures its progress from the start. An HTTP 429 or 503 ends the call, so time
-        // lost to such responses never counts as a stall that would reorder the writes.
-        // `Upstream::replay_source` deals with a rate limit instead.
+        // The measurement of the queue's progress starts again with each call. An HTTP 429 or 503 from the
+        // database ends the call, so time lost to such responses never makes new statements bypass the
+        // queue. After a 429 (rate limited), `Upstream` changes its source address to get past the limit.
         let mut progress = Progress::default();
         loop {
             let mut guard = self.state.lock().await;
             let state = &mut *guard;
+            // There is no queue while the peers' writes go straight to the database.
             let Some(queue) = state.queue.as_mut().filter(|_| self.lease.is_released()) else {
                 return Ok(true);
             };
@@ -82,8 +84,9 @@ impl Listener {
             if let Some(queue) = self.state.lock().await.queue.as_mut() {
                 block_in_place(|| queue.finish_delivery(delivery))?;
             }
-            // `Rejected` means that the database ran the statement and returned an error. After any
-            // other outcome than these two, the database is not accepting statements.
+            // `Rejected` means that the database ran the statement and returned an error, so the replay
+            // continues. Any outcome but `Applied` or `Rejected` means that the database is not accepting
+            // statements.
             if !matches!(delivery, Delivery::Applied | Delivery::Rejected) {
                 return Ok(false);
             }

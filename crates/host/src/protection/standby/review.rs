@@ -1,15 +1,17 @@
-//! Finds out whether a node really missed replicated writes during an outage, before the host reports a
-//! possible loss.
+//! Finds out whether a node really missed replicated writes while its database was down.
 //!
-//! During a plan, the host samples the database regularly. An *outage* is a period in which the
-//! database was down and no listener process stored the writes that its peers replicated, as in a
-//! reboot. The *review* then compares a digest of each peer's SQL files with the digest from before the
-//! outage. If none has changed, no write was missed. Otherwise the tables' row counts may show *gaps*,
-//! which are rows that this node lacks.
+//! While the database is down, a helper process, the *listener*, normally stores the writes that the peers
+//! replicate. An *outage* is a period in which the database was down and no listener ran, as in a reboot.
+//! During a plan, the host samples the database regularly to detect outages. For each, it notes a *possible
+//! loss*: an unknown number of writes may be missing.
+//!
+//! Before the host reports that loss to the cluster, the *review* tries to rule it out. It compares a
+//! digest of each peer's SQL files with the digest from before the outage. If no digest has changed, no
+//! write was missed. Otherwise the tables' row counts may show *gaps*, which are rows that this node lacks.
 //!
 //! This file gathers that evidence, and `data::missed_writes` in the `node` crate returns the verdict.
-//! The state is stored in a `Record`, which `RecordGuard` locks. `advance_review` runs after each
-//! sample:
+//! The review's state is stored in a `Record`, which `RecordGuard` locks. `advance_review` runs after
+//! each sample:
 //!
 //! | `Record::review` | What `advance_review` does | The state ends |
 //! |---|---|---|
@@ -89,7 +91,9 @@ async fn read_digests(link: &dyn ClusterLink) -> SqlDigests {
 }
 
 impl Standby {
-    /// Reads the digests before a drain ends, because a script may reboot the host right afterwards.
+    /// Reads the peers' digests at the end of an operator's drain of this node, and asks again for missing
+    /// ones. The host may be rebooted right after the drain, before the periodic reading has run, and the
+    /// review of that outage needs digests from before it.
     pub(super) async fn read_digests_for_drain(&self) -> SqlDigests {
         let link = &*self.site.link;
         let deadline = Instant::now() + DRAIN_RETRY_TIME;
@@ -117,13 +121,13 @@ impl RecordGuard<'_> {
 
     pub(super) fn open_review(&mut self) {
         self.review = Some(Review::Open);
-        // Also discard a refresh that is still running. Its digests may include writes from the outage,
-        // and would then hide them.
+        // Also discard a reading of the peers' digests that is still running. Those digests may include
+        // writes from the outage. Stored as the state before the outage, they would hide these writes.
         self.cache.waits = Waits::default();
     }
 
-    /// Whether the outage is over: the database is up, and the listener neither holds back nor has to
-    /// deliver any write.
+    /// Whether the outage is over: the database is up, and the listener is not diverting the peers' writes
+    /// and has none left to deliver.
     pub(super) fn is_up_to_date(&self) -> bool {
         !self.outage_detector.is_down() && self.is_idle()
     }
@@ -138,13 +142,14 @@ impl RecordGuard<'_> {
         }
         let is_over = self.is_up_to_date();
         if is_over && self.review.is_some() {
-            // If the outage killed the listener, its report describes the same outage. Collect it now,
-            // so that the verdict covers it and it does not count as a second loss later.
+            // If the listener was killed during the outage, its report on undelivered writes describes this
+            // same outage. Collect that report now, so that the verdict covers it. Collected later, it
+            // would count as a second loss.
             self.collect_report().await?;
         }
         match self.review {
             None if is_over => self.refresh_digests().await,
-            // The possible loss was withdrawn elsewhere, so there is nothing left to review.
+            // The possible loss has already left `unreported`, so there is nothing left to review.
             Some(Review::Open) if !self.unreported.contains(&possible_loss()) => self.review = None,
             Some(Review::Open) => {
                 if let Some(verdict) = self.judge(is_over).await? {
@@ -157,11 +162,11 @@ impl RecordGuard<'_> {
         Ok(())
     }
 
-    /// Starts a background task that reads the peers' digests, or stores the result of a finished one.
-    /// A slow peer therefore does not delay the samples.
+    /// During a plan, reads the peers' digests every `REFRESH_INTERVAL`. One call starts a background task,
+    /// and a later call stores its result, so a slow peer does not delay the samples.
     ///
-    /// The caller has just seen that no outage occurred while the task ran, so this node has every
-    /// write that these digests include.
+    /// The caller has just seen that no outage occurred while the task ran, so this node has every write
+    /// that these digests include.
     async fn refresh_digests(&mut self) {
         let link = self.site.link.clone();
         let waits = &mut self.cache.waits;
@@ -177,13 +182,14 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Returns the verdict on the outage, or `None` while the review must wait. If the outage does not
-    /// end or the peers do not respond in time, the verdict is a possible loss.
+    /// Returns the verdict on the outage, or `None` while the review must wait. If the outage lasts too
+    /// long or the peers do not respond in time, the verdict is `PossibleLoss`.
     async fn judge(&mut self, is_over: bool) -> Result<Option<Verdict>, DataError> {
         let link = &self.site.link;
         // `is_known` is false until this daemon has loaded the cluster state, which lists the peers.
         let is_known = link.applied().is_some();
-        // If no peer is a member of the cluster, no daemon can prove that the outage was harmless.
+        // The digests come from the peers' daemons. If the cluster lists no peer with a daemon, nothing can
+        // prove that the outage was harmless.
         if is_known && link.peers().is_empty() {
             return Ok(Some(Verdict::PossibleLoss));
         }
@@ -206,14 +212,14 @@ impl RecordGuard<'_> {
         let site = self.site;
         let members = Vec::from_iter(site.link.peers().into_iter().map(|peer| peer.name));
         let targets = replication_targets(&State::load(&site.helper).await?);
-        // Tables that already differed from a peer's before the outage say nothing about it, so they
-        // are left out of the gaps.
+        // `known` holds the differences in row counts from before the outage. The outage did not cause
+        // them, so their tables are left out of the gaps.
         let known = self.coverage.as_ref().map(|it| it.row_gaps.clone());
         let known = known.unwrap_or_default();
         let (digests, comparison) =
             tokio::join!(read_digests(&*site.link), compare_for_plan(site, &known));
-        // If the database has more peers than the cluster has members, one of them has no daemon that
-        // could provide its digest.
+        // `targets` are the database's peers, and `members` are the other nodes with a daemon. If there are
+        // more targets, one of them has no daemon that could provide its digest.
         let peers = match targets.len() > members.len() {
             true => PeersSql::MayHaveChanged,
             false => self.peer_digests.compare(&digests, &members),
@@ -225,8 +231,8 @@ impl RecordGuard<'_> {
         })
     }
 
-    /// Closes the review. The possible loss stays, is withdrawn, or is replaced with the gaps that were
-    /// found.
+    /// Closes the review with `verdict`. The possible loss stays, is withdrawn, or is replaced with the gaps
+    /// that were found.
     fn apply(&mut self, verdict: Verdict) {
         self.review = Some(Review::Closed);
         match verdict {
@@ -246,7 +252,8 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Removes the possible loss of an outage, and the findings that describe it.
+    /// Removes the possible loss of an outage and the notes for the operator (`findings`) about that
+    /// outage, and ends the review.
     pub(super) fn withdraw_outage(&mut self) {
         let withdrawn = [(&Note::Down).into(), (&Note::Interrupted).into()];
         let mut findings = self.findings();

@@ -1,13 +1,14 @@
 //! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion or a
-//! refusal. Every update, restart, retry and rollback (the *task*) is decided here. The functions are
-//! pure. If one lacks a fact, it returns a `Stop` that asks for the fact, and the caller gathers it and
-//! calls the function again.
+//! refusal. Every update, restart, retry and rollback (the *task*) is decided here. The functions are pure.
+//! Their error type, `Stop`, ends the decision early: `Stop::Objection` refuses the task, and `Stop::Ask`
+//! names a missing fact, which the caller gathers before it calls the function again.
 //!
 //! - A *model* is a kind of data, such as `sql`, `documents` or `vault`.
 //! - The *target* is the binary to start, and the *writer* is the binary that last ran on the files.
 //! - A *copy* is the data directory as the host saved it before an earlier start.
 //! - A *trial* runs binaries on a scratch copy of the data, to find out what they can read.
 //! - A binary is *unverified* from its start until its data has passed the checks after that start.
+//!   `Situation::Verified` means that no unverified binary has run on the files.
 //! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 //!
 //! `decide` has three steps:
@@ -79,12 +80,12 @@ pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreCho
     }
 }
 
-/// Returns the permission to start, a fact that is still needed, or the reason to refuse.
+/// Decides whether the target may start, and returns what must be restored or converted first.
 pub(crate) fn decide(facts: &Facts) -> Result<Start, Stop> {
     match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
-        // If a needed trial cannot run, the message of `NotRehearsed` advises `--skip-rehearsal`. That
-        // advice is dangerous if an earlier trial has already found too few records, because it would
-        // hide the loss. Report a plain failure in that case.
+        // `NotRehearsed` means that a needed trial cannot run, and its message advises `--skip-rehearsal`.
+        // If an earlier trial has already shown a loss of records, following that advice would hide the
+        // loss. Report a failure without the advice in that case.
         Err(Stop::Objection(Objection::NotRehearsed(why))) if facts.has_seen_shortfall() => {
             Err(Objection::Failed(why).into())
         }
@@ -128,8 +129,8 @@ pub(super) fn decide_backup_restore(facts: &Facts) -> Result<Start, Stop> {
     )
 }
 
-/// Returns the start that the task calls for, and the records that this start would lose from the
-/// models that are stored in files.
+/// Proposes how to prepare the files for the target, according to `choose_restore`. The proposal lists the
+/// records that this start would lose from the models that are stored in files.
 fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {
         _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
@@ -157,15 +158,17 @@ fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop
     Ok(Proposal { losses, start })
 }
 
-/// Adds what any stop of the running process loses. `survivors` are the models that normally exist
-/// only in memory, but that a trial has shown to outlast a restart.
+/// Adds what any stop of the running process loses: unsaved records, the models that exist only in memory,
+/// and the writes of clients that move to another node. `survivors` are exempt: they are models that
+/// normally exist only in memory, but that a trial has shown to outlast a restart.
 fn add_exit_losses(
     facts: &Facts,
     mut losses: Vec<Loss>,
     survivors: Option<&BTreeSet<String>>,
 ) -> Vec<Loss> {
-    // If the host has exported the models in memory, it imports them after the start, so the target
-    // need not read them from the files. `lost_with_process` adds what the export left out.
+    // The host may export the models in memory before the stop, and import them after the start. If it
+    // does, `left_by_export` is set, and it is no loss that the target cannot read these models from the
+    // files. `lost_with_process` below adds the records that the export leaves out.
     if facts.left_by_export.is_some() {
         losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
     }
@@ -179,8 +182,8 @@ fn add_exit_losses(
 /// Returns the loss that a load balancer causes by moving the node's clients to another node during the
 /// drain. Writes that Aegis does not replicate stay on that other node when the clients return.
 ///
-/// A repair (a rollback, a restore, or a restart after an unverified binary) is exempt. Either the
-/// clients have already moved, or the node is serving them the wrong data.
+/// A repair (a rollback, a restore, or a restart after an unverified binary) needs no consent for this
+/// loss. Either the clients have already moved, or the node is serving them the wrong data.
 fn moved_writes(facts: &Facts) -> Option<Loss> {
     let task = &facts.task;
     let is_repair = task.is_rollback
@@ -189,12 +192,12 @@ fn moved_writes(facts: &Facts) -> Option<Loss> {
     (facts.moves_clients && !is_repair).then(|| Loss::new(MOVED_WRITES, Amount::Moved))
 }
 
-/// Adds a possible loss of time series points, for a running database without a data directory. No
-/// count shows the points of unregistered metrics, so such a database is never assumed to be empty.
+/// Adds a possible loss of time series points, for a running database without a data directory. The host
+/// can count only the points of registered metrics, so it never assumes that such a database is empty.
 ///
-/// An automatic rollback has no consent, so this possible loss would block every one, and a failed
-/// release could never be replaced. For such a rollback, the points are therefore added only if other
-/// losses refuse it anyway. The refusal then names all the consent that the operator needs.
+/// An automatic rollback has no consent, so this possible loss would block all automatic rollbacks of such
+/// a database. For an automatic rollback, the points are therefore added only if other losses block it
+/// anyway. The refusal then names all the consent that the operator needs.
 fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
     let may_have_points = facts.layout.storage == Storage::Memory
         && facts.situation == Situation::Verified
@@ -226,9 +229,9 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
         _ if refused.iter().any(|loss| is_caused_by_release(facts, loss)) => Action::BadRelease,
         Storage::Directory | Storage::Unknown => Action::Restart,
     };
-    // The host must log in to count and export the models in memory. If such a model is uncounted and
-    // the login has failed, the refusal names the login as the cause. Without a data directory, a login
-    // would not save the data, so it is not named.
+    // The host must log in to the database to count and export the models in memory. If a refused model
+    // could not be counted and that login has failed, the refusal names the login as the cause. A database
+    // without a data directory would lose its data even with a login, so the login is not named.
     let needs_export = facts.layout.storage != Storage::Memory
         && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
     let login = facts.live.failure().filter(|why| why.is_login());
@@ -270,7 +273,7 @@ fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
 }
 
 /// Returns the losses of a database whose files cannot be copied, because it has no data directory
-/// or the host does not know where that is.
+/// or the host does not know where that is. `--restore-copy` is refused, because no copy can exist.
 fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
     if let Some(copy) = &policy.restore_copy {
@@ -278,9 +281,9 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     }
     match (&facts.live, facts.layout.storage) {
         // An unverified binary has run, as in the rollback of a failed update. Without a copy, the host
-        // cannot tell whether clients have written to that binary. Assuming that they have would block
-        // the automatic rollback of every failed release, so no loss is counted. A database without a
-        // data directory therefore loses any such writes without further consent.
+        // cannot tell whether clients have written anything since that binary started. Assuming that they
+        // have would block the automatic rollback of every failed release, so no loss is counted. A
+        // database without a data directory therefore loses any such writes without further consent.
         _ if facts.situation != Situation::Verified => Ok(Vec::new()),
         // No process runs, so the start erases nothing.
         (Live::Stopped, _) => Ok(Vec::new()),

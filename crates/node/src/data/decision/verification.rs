@@ -1,9 +1,9 @@
 //! Compares a restarted database with what it should hold, before its node returns to rotation.
 //!
 //! Records are counted by *model* (a kind of data) and *item* (a table or collection). A `Reading` is one
-//! such count of a database. A lower count keeps the node out of rotation only if that helps: clients
-//! cannot explain it, and a rollback may still recover the records. Any other loss becomes a *finding*, a
-//! note for the operator.
+//! such count of a database. A lower count after the restart keeps the node out of rotation only if no
+//! client can have deleted the records, and a rollback may still recover them. Any other loss becomes a
+//! *finding*, a note for the operator.
 //!
 //! To learn what a rollback would recover, the host can make a *control run*: it starts the old binary in
 //! a sandbox, on the copy of the data that the rollback would restore, and counts the records.
@@ -17,7 +17,8 @@ use aegis_updates_model::data::{
     Amount, CopyId, Finding, Loss, LossCause, LostData, Reading, merge, models_of,
 };
 
-/// What a group of models should hold. Models that were restored from different copies form separate
+/// What a group of models should hold. Before a restart, the host copies the data directory, and it can
+/// restore single models from such copies. Models that were restored from different copies form separate
 /// groups.
 pub(crate) struct Expected {
     /// Their counts before the restart, or in the copy from which they were restored.
@@ -35,8 +36,8 @@ pub(crate) struct Expected {
 pub(crate) enum Basis {
     /// No client could reach the database since the count, so a lower count means missing records.
     Exact,
-    /// The node has been out of rotation since the count, but a client that bypasses the load balancer
-    /// may have deleted records.
+    /// The node has been out of rotation since the count, but was still reachable. A client that bypasses
+    /// the load balancer may have deleted records.
     Drained,
     /// The node has served since the count, so a lower count means nothing. Only damage that no client
     /// can cause is a loss.
@@ -48,9 +49,9 @@ pub(crate) enum Basis {
 pub(crate) struct Tolerance {
     /// The operator has accepted a loss in these models for the binary that now runs.
     pub accepted: BTreeSet<String>,
-    /// The operator has accepted a loss in these models for any attempt of this restart, such as the
-    /// update that is now being rolled back. That consent excuses only a loss that can no longer be
-    /// undone.
+    /// The operator has accepted a loss in these models for some attempt of this restart, such as the
+    /// update that is now being rolled back. That consent applies only to records that no rollback can
+    /// recover.
     pub accepted_earlier: BTreeSet<String>,
     /// No file ever held these models, so keeping the node out would not bring them back.
     pub unrecoverable: BTreeSet<String>,
@@ -67,7 +68,7 @@ pub(crate) struct Verdict {
 enum Meaning {
     /// The operator has accepted the loss.
     Accepted,
-    /// The records have expired, or clients were seen to change them.
+    /// The lower count has a harmless cause: the records can expire, or clients were writing to them.
     Explained,
     /// The records were in no file, and ended with the previous process.
     NeverStored,
@@ -79,7 +80,8 @@ enum Meaning {
     Missing,
 }
 
-/// Compares the `actual` counts of the restarted database with each group of models in `expected`.
+/// Compares the `actual` counts of the restarted database with each group of models in `expected`. Each
+/// loss either keeps the node out of rotation or becomes a finding.
 pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
     let mut missing = Vec::new();
     let mut findings = Vec::new();
@@ -132,8 +134,8 @@ fn interpret(
     // A client with access can delete records, but cannot remove a model or damage a file.
     let may_be_clients = part.basis != Basis::Exact && is_served && !is_damaged;
 
-    // A rollback cannot bring back records that were in no file. But if the model is not served at all,
-    // the release itself may be broken, so the rules below apply.
+    // A rollback cannot bring back records that were in no file, so the node may serve. A model that is not
+    // served at all gets no such exemption, because the release itself may be broken.
     if is_served && tolerance.unrecoverable.contains(model) {
         return match was_accepted {
             true => Meaning::Accepted,
@@ -163,11 +165,12 @@ fn interpret(
     }
 }
 
-/// Returns a finding that names the tables or collections of a loss that is `LostForGood`. The main
-/// finding, `LostData`, names only the model. Returns `None` for a model without tables or collections,
-/// whose only item has the model's own name.
+/// Returns a second finding for a loss that is `LostForGood`, which names its tables or collections. The
+/// first finding, `LostData`, names only the model. Returns `None` for a model without tables or
+/// collections, whose only item has the model's own name.
 ///
-/// The records are marked as unsaved, because the files from before the restart lack them too.
+/// The records are marked as unsaved, because the files from before the restart, which a rollback would
+/// restore, lack them too.
 fn name_unsaved_items(mut loss: Loss) -> Option<Finding> {
     let Amount::Records { is_unsaved, .. } = &mut loss.amount else {
         return None;
@@ -177,7 +180,8 @@ fn name_unsaved_items(mut loss: Loss) -> Option<Finding> {
     has_names.then_some(Finding::FewerRecords(loss))
 }
 
-/// Whether clients were seen to change every table or collection that has shrunk.
+/// Whether clients were writing to every table or collection that has shrunk. A reading marks an item as
+/// changing if repeated counts of it differed.
 fn is_changing(loss: &Loss, readings: [&Reading; 2]) -> bool {
     loss.all_items(|model, item| readings.iter().any(|it| it.is_changing(model, item)))
 }
@@ -191,19 +195,21 @@ pub(crate) fn is_explained(loss: &Loss, before: &Reading, after: &Reading) -> bo
 }
 
 impl Expected {
-    /// Whether a rollback would recover none of these records.
+    /// Whether a rollback would recover none of the records in `loss`.
     fn is_final(&self, loss: &Loss, actual: &Reading) -> bool {
         let model = &loss.model;
         // True if the restarted database reads records from every file from which `other` read any.
         let reads_same_files = |other: &Reading| other.files_unread_by(model, actual).is_empty();
+        // The control run shows what a rollback would serve. The loss is final if the restarted database
+        // has everything that the control run had.
         if let Some(control) = &self.control
             && control.items(model).is_some()
         {
             return control.loss(model, actual).is_none() && reads_same_files(control);
         }
-        // Without a control run, a rollback to `source` must be assumed to recover the records. If there
-        // is no source, the loss is final only if expiry could explain it, so that expired records do not
-        // fail the node.
+        // Without a control run, assume that restoring the copy (`source`) would recover the records. If
+        // there is no such copy, the loss is final only if the records can expire and no file has become
+        // unreadable. That keeps expired records from failing the node.
         self.source.is_none()
             && loss.all_items(|model, item| self.reading.may_expire(model, item))
             && reads_same_files(&self.reading)

@@ -5,10 +5,13 @@
 //! keeps that decision or decides again, and then copies the files and runs the restores. A restore thus
 //! discards only writes that the decision took into account, or whose loss the operator has accepted.
 //!
-//! A *fence* is an unbroken period in which clients are shut out. If the fence under which the decision
-//! was made is still up, no client has written since. A *backup* is the copy of the whole data directory
-//! that `roll --back-up-data` makes. A *task* names the binary to start and the losses that the operator
-//! accepts. `records` is the state that the data checks keep on this host.
+//! - A *fence* is an unbroken period in which firewall rules keep every writer from the database. If the
+//!   fence under which the decision was made is still up, nothing has written since.
+//! - A *backup* is the copy of the whole data directory that `roll --back-up-data` makes.
+//! - A *task* names the binary to start and the losses that the operator accepts.
+//! - The *data checks* count the data before and after a restart. They do not apply to a database that
+//!   cannot be counted, or on which they have never run.
+//! - The variable `records` holds the stored state of the data checks, and not the database's records.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -30,10 +33,11 @@ enum Next {
     /// There is no decision for this binary, but it was the last to run. It starts on its own files, as
     /// after a crash.
     StartAgain,
-    /// The decision is carried out as it is.
+    /// The pending decision is carried out unchanged.
     Keep(Pending),
-    /// The decision stands for the data that the host can count. The other files, such as a write-ahead
-    /// log, are judged again as the stop has left them, which can add restores or refuse the start.
+    /// The decision still holds for the data that the host can count. But the stop may have changed files
+    /// that the host cannot count, such as a write-ahead log. Those files are checked again, which can add
+    /// restores or refuse the start.
     Check(Pending),
     /// The decision is missing or outdated.
     Decide,
@@ -62,6 +66,7 @@ impl Next {
                 Self::Decide
             };
         };
+        // Without data checks, the host has no counts on which to base another decision.
         if !now.is_checked {
             return Self::Keep(pending);
         }
@@ -77,9 +82,9 @@ impl Next {
                 false => Self::Decide,
             };
         }
-        // `is_same_hold` means that clients stayed out. If the fence was broken nevertheless, the systemd
-        // unit's `ExecStop=` command has connected, and may have written records that a rollback would
-        // lose.
+        // The firewall rules let the `ExecStop=` command of the database's systemd unit connect, and such a
+        // connection breaks the fence. `is_same_hold` means that all other clients stayed out. The command
+        // may have written records that a rollback would lose.
         let has_unit_connected =
             !is_fenced && is_same_hold(pending.fence.as_ref(), now.fence.as_ref());
         let may_discard_client_writes = !is_fenced && !pending.start.restores.is_empty();
@@ -103,8 +108,9 @@ pub async fn before_start(
     purpose: Purpose<'_>,
 ) -> Result<(), Objection> {
     let mut records = host.load().await?;
-    // On a node without data checks, a rollback may have skipped `protect`. It must still restore the
-    // binary's backup, so that restore is recorded as the pending decision now.
+    // On a node without data checks, a rollback may have skipped `protect`, and so has no pending decision.
+    // If a backup was made for `binary`, the rollback must still restore it, so that restore is recorded as
+    // the pending decision now.
     if purpose == Purpose::Rollback && records.restart().is_none() && !records.is_checked() {
         let task = DataTask::recovery(binary);
         let copies = host.copies().await?;
@@ -112,8 +118,8 @@ pub async fn before_start(
             records.plan_whole_restore(&task, &copy, None);
         }
     }
-    // A host that rolls back automatically outside a plan also skips `protect`. Such a restart shows only
-    // in that `binary` is not the `writer`, the binary that wrote the data.
+    // A host that rolls back automatically outside a plan also skips `protect`, so no restart is recorded.
+    // The only sign of such a restart is that `binary` is not the `writer`, the binary that wrote the data.
     let changes_binary = records.is_checked() && records.writer() != Some(binary);
     let is_restart = records.restart().is_some() || changes_binary;
     let makes_backup = matches!(purpose, Purpose::BackedUpUpdate(..));
@@ -127,7 +133,8 @@ pub async fn before_start(
     let mut step = Step { host, records };
     if is_restart {
         // Record which secrets were lost with the old process, and whether that process saved its data.
-        // This comes first, because a restore replaces the files that show both.
+        // `check_save` reads the files' modification times, so it must run before a restore changes them.
+        // Then complete any restore that an earlier attempt left unfinished.
         step.note_exit().await?;
         step.check_save().await;
         step.finish_restores().await?;
@@ -139,7 +146,7 @@ pub async fn before_start(
             step.store().await?;
         }
     }
-    // Make the backup. `owner` is the binary whose rollback will restore it.
+    // An update with `--back-up-data` makes its backup now. A rollback to the binary `owner` restores it.
     if let Purpose::BackedUpUpdate(id, owner) = purpose {
         step.ensure_whole_copy(id, owner).await?;
     }
@@ -200,7 +207,8 @@ impl<H: DataHost> Step<'_, H> {
         task: &DataTask,
         process: Process,
     ) -> Result<Result<Start, Objection>, DataError> {
-        // If the restore of a backup was interrupted, only a task that completes it may proceed.
+        // An interrupted restore of a backup leaves a mix of old and new files. While that backup exists,
+        // `require_repair` refuses any task that would not restore it again.
         if let Err(objection) = self.require_repair(task).await {
             return Ok(Err(objection));
         }
@@ -208,18 +216,18 @@ impl<H: DataHost> Step<'_, H> {
         // `answer` runs the pure function `decide`, and has the host gather each further fact that it
         // asks for.
         let decided = answer(self.host, facts, decide).await;
-        // Drop the decision's findings, which are only notes for the operator: `decide` refuses any loss
-        // that lacks consent. `protect` has already reported its notes, and these would repeat them with
-        // other figures. After the start, `verify` still reports what was restored and any count that is
-        // too low.
+        // Drop the decision's `findings`, its notes for the operator. `protect` has already reported its
+        // own, and these would repeat them with other figures. This hides no loss: `decide` refuses any
+        // loss that the operator has not accepted, and the check after the start reports what was restored
+        // and any count that is too low.
         let findings = Vec::new();
         Ok(decided.map(|(start, _)| Start { findings, ..start }))
     }
 }
 
-/// Forgets the restart in progress and the verified counts. The host calls this when an operator restores
-/// a database backup, one that the database wrote itself. Such a restore replaces all data on purpose,
-/// and must not count as a loss.
+/// Forgets the restart in progress and the verified counts. The host calls this when an operator restores a
+/// dump that the database wrote itself (a database backup, not a `--back-up-data` copy). Such a restore
+/// replaces all data on purpose, and must not count as a loss.
 pub async fn abandon(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     if records.restart().is_none() && records.writer().is_none() {

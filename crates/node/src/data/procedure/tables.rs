@@ -16,7 +16,8 @@ impl<H: DataHost> Step<'_, H> {
     /// Records which tables are level now. If the previous comparison was of another run, also records the
     /// gaps that the outage has left. An error changes nothing, and the caller tries again later.
     pub(super) async fn compare_tables(&mut self) -> Result<(), DataError> {
-        // Refresh the host's view of the process, because a new run may have other peers.
+        // `table_counts` reads the peers from the process's command line, which a restart may have changed,
+        // so find the current process first.
         self.host.observe_process().await?;
         let Some(first) = self.host.table_counts(Sampling::Once).await? else {
             // No peer replicates to this node, so there is nothing to compare.
@@ -30,9 +31,9 @@ impl<H: DataHost> Step<'_, H> {
             false => None,
         };
         let last = second.as_ref().unwrap_or(&first);
-        // Check that the process is still the run that the host was watching. Do that after counting: if
-        // the database restarted meanwhile, its counts would be recorded for the old run, and would hide
-        // the outage.
+        // The host's stored state names the run that it is monitoring. Check after counting that this run
+        // still exists. If the database had restarted meanwhile, the new run's counts would be recorded for
+        // the old run, and would hide the outage.
         let running = self.observe_run().await?;
         let Some((run, _)) = running.filter(|(run, _)| self.is_following(*run)) else {
             return Err(no_response("the database has exited during the count"));
@@ -42,12 +43,14 @@ impl<H: DataHost> Step<'_, H> {
             // The previous comparison was of another run, so an outage lies in between.
             Some(before) => {
                 let run_age_ms = self.host.unix_ms().saturating_sub(run.started_unix_ms);
+                // `find_gaps` returns `None` to ask for a retry, if early counts are inconclusive.
                 let Some(gaps) = find_gaps(&before, &first, last, run_age_ms) else {
                     return Err(no_response("a peer is down, or a table is changing"));
                 };
                 self.records.record_table_gaps(gaps);
             }
-            // There was no outage, and no peer has responded. Keep the previous comparison.
+            // There was no outage, but `level` is `None` because no peer has responded. Keep the previous
+            // comparison.
             None if level.is_none() => return Err(no_response("no peer has listed its tables")),
             None => {}
         }
