@@ -17,8 +17,8 @@ use crate::helper::owner_prefix;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The unit of the times in `/proc/stat`.
 const TICK_MS: u64 = 10;
-/// The machine is saturated if all processors together are idle for less than a fifth of an
-/// interval.
+/// The machine counts as busy in a sampling interval if the idle time of all processors, added up, is
+/// less than a fifth of that interval.
 const SPARE_CPU_DIVISOR: u32 = 5;
 /// A rehearsal counts as undisturbed if it competed for at most a tenth of its time.
 const CONTENDED_DIVISOR: u32 = 10;
@@ -57,11 +57,12 @@ impl MachineLoad {
         }
     }
 
-    /// Returns the `measured` time minus the time in which the rehearsal competed with other work.
+    /// Corrects `measured`, the restart time that the rehearsal has forecast, by subtracting the time in
+    /// which the rehearsal competed with other work.
     ///
     /// Returns `None` if there are no samples, or if the rehearsal competed for more than a tenth of its
-    /// time. A forecast scales short measurements up, together with any delay in them, so subtracting a
-    /// large delay once would not correct it.
+    /// time. The forecast extrapolates from short measurements, and so multiplies any delay in them.
+    /// Subtracting a large delay only once would leave the forecast too high.
     pub(super) fn undisturbed(&self, measured: Duration) -> Option<Duration> {
         let is_alone = self.contended <= self.sampled / CONTENDED_DIVISOR;
         (is_alone && !self.sampled.is_zero()).then(|| measured.saturating_sub(self.contended))

@@ -1,9 +1,9 @@
 //! Guards `state.json`, in which the data checks record the restart in progress, the copies of the
 //! data directory, and the settings with which the database was started.
 //!
-//! A writer takes the lock, changes the state through a `StateGuard`, and calls `persist`. It may
-//! hold the lock for a long time, so readers such as `status` use `published`, which never waits
-//! and shows only what is on disk.
+//! The data checks run in *steps*, such as a rehearsal or the comparison after a start. A step takes the
+//! lock, changes the state through a `StateGuard`, and calls `persist`. It may hold the lock for a long
+//! time, so readers such as `status` use `published`, which never waits and shows only what is on disk.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use crate::helper::sandbox::Confinement;
 
 /// Owns `state.json`. A step of the data checks holds its lock throughout, so steps never overlap.
 pub(super) struct StateFile {
+    /// The host's configuration, and its access to the database's process and the root helper.
     site: Arc<Site>,
     lock: Mutex<()>,
     /// The state as it was last read or written.
@@ -60,11 +61,12 @@ impl StateFile {
         }
     }
 
-    /// Records whether the daemon was stopped in an orderly way. After a reboot, that tells a shutdown
-    /// from a power cut, which counts as a crash of the database.
+    /// Records that the daemon is shutting down cleanly (`is_stopped`), or clears that flag again. After
+    /// a reboot, the next daemon reads the flag to tell an orderly shutdown from a power cut. Only a
+    /// power cut counts as a crash of the database.
     ///
-    /// Does nothing if another step has the lock, or if the data checks are not watching a database
-    /// process for crashes.
+    /// Does nothing if the data checks are not watching a database process for crashes (`crash_watch`).
+    /// Also does nothing if a step has the lock, instead of waiting for that step.
     pub(crate) async fn record_daemon_stop(&self, is_stopped: bool) -> Result<(), DataError> {
         match self.try_lock().await? {
             Some(mut state) if state.records.crash_watch().is_some() => {
@@ -107,7 +109,8 @@ impl StateGuard<'_> {
         self.running
     }
 
-    /// Returns the database's data directory, if the configuration or its last arguments name one.
+    /// Returns the database's data directory, taken from the daemon's configuration or from the arguments
+    /// of the database's last start. Returns `None` if neither names one.
     pub(crate) fn location(&self) -> Option<Location> {
         self.file.site.location_of(self.last_launch())
     }
@@ -121,8 +124,12 @@ impl StateGuard<'_> {
         Ok(())
     }
 
-    /// Returns the binary that the database runs, or the installed binary if it is stopped. For a
-    /// running process, this also stores its settings (arguments and environment) and its confinement.
+    /// Returns whether the database runs, with the digest of the running binary or else of the installed
+    /// one. Also updates `running`.
+    ///
+    /// For a running process, this saves its settings (arguments and environment) and its `Confinement`
+    /// (the process manager's restrictions, such as read-only mounts) to `state.json`. *Trials*, which
+    /// run a binary on a copy of the data, use both to imitate the real process.
     pub(crate) async fn observe_process(&mut self) -> Result<Process, DataError> {
         let site = &self.file.site;
         let running = RunningProcess::find(&*site.process, &site.digests).await;
@@ -134,9 +141,9 @@ impl StateGuard<'_> {
             let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
             return Ok(Process::Stopped { installed });
         };
-        // Trials, which run a binary on a copy of the data, reuse the stored settings. If a plan has
-        // started this process and not yet verified it (`has_started`), its settings may be faulty.
-        // They are then stored only if no settings are known for this binary.
+        // `has_started` means that a planned restart has started this process, and its data is not
+        // verified yet. The process's settings may be faulty, so they must not replace settings that are
+        // already stored for this binary.
         if !self.records.has_started() || self.launch_of(digest).is_none() {
             let launch = Launch::from_pid(identity.pid);
             let why = "cannot read the arguments of the database's process";

@@ -20,7 +20,7 @@ const TAIL_MAX: u64 = 256 * 1024;
 /// Falls back to `/dev/null`, because running without a log is better than leaving the database
 /// down.
 pub fn open(path: &Path) -> Result<File, Error> {
-    // If this fails, so does the open below, which reports the error.
+    // If the directory cannot be created, the open below fails too, and reports the error.
     let _ = path.parent().map(files::create_public_dirs);
     let log = guarded::append(path);
     log.or_else(|error| {
@@ -58,8 +58,8 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
     } else {
         Ok(0)
     };
-    // Truncate even if there was no space for the copy, because a full disk would stop the
-    // database.
+    // Truncate even if there was no space for the copy, because a full disk would stop the database. The
+    // copy's error is returned afterwards.
     log.set_len(0)
         .map_err(io_context("truncate the log", path))?;
     copied.map(|_| true)

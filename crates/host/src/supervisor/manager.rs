@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep};
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Status, SupervisorSettings, log, socket};
 
-/// The timeout for a start request, and the margin for a stop request. The slowest part of a start is
-/// hashing the binary, which takes far less than this.
+/// How long to wait for the reply to a start request. Its slowest part is hashing the binary, which takes
+/// far less. For a stop request, this time is added to the stop's own timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const SUPERVISOR_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,8 @@ pub struct BuiltinManager {
 }
 
 impl ProcessManager for BuiltinManager {
-    /// Falls back to the supervisor's state file and `/proc` if the supervisor does not respond.
+    /// Asks the supervisor for the database's process. If the supervisor does not respond, reads its
+    /// state file and `/proc` instead.
     fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, ManagerError>> {
         Box::pin(async move {
             match self.status().await {
@@ -66,6 +67,8 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
+    /// Always true: the supervisor takes the database's arguments and environment from the aegis-updates
+    /// configuration.
     fn uses_configured_launch(&self) -> bool {
         true
     }
@@ -75,9 +78,11 @@ impl ProcessManager for BuiltinManager {
         Box::pin(async { Ok(()) })
     }
 
-    /// Stops the database, and waits up to `timeout` for its exit. The flag that asks a manager to keep
-    /// the database down is ignored. After every stop, the supervisor waits for a start request or for a
-    /// timeout of its own.
+    /// Stops the database, and waits up to `timeout` for its exit.
+    ///
+    /// The unnamed argument asks a process manager to keep the database down. It is ignored, because the
+    /// supervisor always does so until the daemon requests a start. If that request takes too long, the
+    /// supervisor presumes that the daemon has died, and starts the database itself.
     fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
@@ -107,6 +112,8 @@ impl ProcessManager for BuiltinManager {
         *self.installed_digest.locked() = installed;
     }
 
+    /// Asks the supervisor to start the installed binary, which must have the digest `expected`.
+    /// `launch_config` selects the current settings or, for a rollback, the binary's previous ones.
     fn start(
         &self,
         expected: Digest,
@@ -120,7 +127,7 @@ impl ProcessManager for BuiltinManager {
                     REQUEST_TIMEOUT,
                 )
                 .await?;
-            // A start request has no stop timeout to report.
+            // `into_result` uses its timeout only in the error for a slow stop, so zero will do here.
             let status = into_result(reply, Duration::ZERO)?;
             status.database.ok_or_else(|| ManagerError::StartFailed {
                 why: format!(
@@ -131,14 +138,15 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
-    /// Spawns a supervisor if none is listening, and then returns a message for the operator. If one is
-    /// running, asks it to switch to an upgraded aegis-updates binary.
+    /// If no supervisor is listening, spawns one and returns a message that tells the operator so. If one
+    /// responds, calls `request_reexec` and returns `None`.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             match self.status().await {
                 Err(ManagerError::NoSupervisor { source, .. }) if is_gone(&source) => {}
-                // A supervisor exists, even if it is slow to respond. It still holds its lock, so a
-                // second one would exit immediately.
+                // In both remaining cases, spawn nothing. After another error, such as a timeout, a slow
+                // supervisor may still hold the lock that allows only one, so a second would exit at
+                // once.
                 Ok(_) => {
                     self.request_reexec().await;
                     return Ok(None);
@@ -172,9 +180,9 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
-    /// Explains why the supervisor could not start the database, or else how it last crashed, with its
-    /// last log lines. The report is empty if the last exit was requested, or if the supervisor does not
-    /// respond.
+    /// Returns why the supervisor could not start the database. If there is no such problem, returns how
+    /// the database last crashed, with the end of the database's log. The report is empty if the last
+    /// exit was requested, or if the supervisor does not respond.
     fn describe_failure(&self) -> BoxFuture<'_, FailureReport> {
         Box::pin(async move {
             let Ok(status) = self.status().await else {
@@ -201,6 +209,8 @@ impl ProcessManager for BuiltinManager {
         true
     }
 
+    /// Returns the supervisor's restart count and current problem, and how the running database's
+    /// settings differ from the configuration file.
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus> {
         Box::pin(async move {
             let status = self.status().await.ok();
@@ -218,10 +228,10 @@ impl ProcessManager for BuiltinManager {
             let is_supervised = status
                 .as_ref()
                 .is_some_and(|status| status.started_by_supervisor);
-            // The running database may differ from its configuration. If the supervisor started it, the
-            // operator has since edited the configuration, and the next restart applies that pending
-            // change. If it was started by hand, the difference is drift: settings that a restart would
-            // discard.
+            // If the supervisor started the database, a difference means that an operator has edited the
+            // configuration since. That is a *pending change*, which the next restart applies. If the
+            // database was started by hand, a difference is *drift*: settings that a restart would
+            // discard. An unreadable configuration is reported as drift too.
             ManagerStatus {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
@@ -321,8 +331,9 @@ impl BuiltinManager {
         }
     }
 
-    /// Fails if an unrelated process listens on the database's port. A process is related if it is the
-    /// database, or is in the Unix session of a current or recent database process, as a child of it is.
+    /// Fails if a process other than the database or one of its children listens on the database's port.
+    /// A child is recognized by its Unix session, which is that of the current database process or of a
+    /// recent one (`state.sessions`).
     async fn check_port_owner(&self) -> Result<(), ManagerError> {
         let port = self.port;
         let state = self.load_state().await?;

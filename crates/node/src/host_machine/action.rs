@@ -5,9 +5,10 @@
 //! one operation on the host, which the executor performs. Only `advance` decides when an effect
 //! runs and what follows it.
 //!
-//! The *ledger* is the machine's durable state. Its *outbox* holds the reports that the cluster has yet
-//! to acknowledge. The *adapter* is the client for the database's API, and a *hook* is a command that the
-//! operator has configured.
+//! The *ledger* is the state machine's durable state. Its *outbox* holds the reports that the cluster has
+//! yet to acknowledge. The *adapter* is the client for the database's API, and a *hook* is a command that
+//! the operator has configured. A *database backup* is a saved state of the data, whereas `BackUp` and
+//! `CheckBackup` concern the saved copy of a binary.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -31,11 +32,11 @@ pub enum Action {
     SetReady(bool),
     /// Probe the database now instead of at the next interval.
     HealthProbe,
-    /// Propose a report to the Raft log. The proposal may be lost, because the machine resends it until
-    /// this host's replica of the cluster state shows the report's sequence number.
+    /// Propose a report to the Raft log. Losing the proposal is harmless, because `advance` resends it
+    /// until this host's replica of the cluster state shows the report's sequence number.
     Propose(Observation),
     /// Request the leader's permit to drain or restart the database. The leader appends the permit to the
-    /// log only if its safety checks pass. The request may be lost, because a new attempt follows.
+    /// log only if its safety checks pass. Losing the request is harmless, because `advance` repeats it.
     RequestPermit(Permit),
     /// Run an effect. Only one is in flight on a host, and it ends with one `Input::EffectDone`
     /// that has the same ID.
@@ -84,11 +85,12 @@ pub enum Effect {
     /// Waits until no client connections remain. Fails with `TimedOut` after the timeout.
     WaitDrained {
         timeout: Millis,
-        /// Waits only for the requests that are running now, and for the connections of load balancers.
+        /// Wait only for the requests in progress and for the connections of load balancers. Other
+        /// clients may stay connected, because the firewall makes them wait during the restart.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         only_running: bool,
     },
-    /// Ends the drain, even if the drained process has exited.
+    /// Reverses `Drain`. It must also succeed if the process that was drained has exited since.
     Undrain,
     /// Flushes the database through its adapter. Does nothing if the database flushes when it
     /// stops.
@@ -143,9 +145,10 @@ pub enum Effect {
         copy: Option<DataCopy>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Restore>,
-        /// First remove the firewall rules that shut clients out, in case they keep the database from
-        /// starting. This is for a rollback's last attempt, and applies only if the binary starts on the
-        /// data files that it wrote itself.
+        /// During a restart, firewall rules keep clients out. If even a rollback cannot start the
+        /// database, those rules may be the cause, so its last attempt sets this flag to remove them
+        /// first. They are removed only if the data files were written by the binary that is being
+        /// started.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         steps_aside: bool,
         timeout: Millis,
@@ -182,15 +185,16 @@ pub struct Restore {
     pub timeout: Millis,
 }
 
-/// Selects the settings (if this daemon manages them) and the data with which a database starts.
+/// Selects the settings and the data with which a database starts. The choice of settings (arguments and
+/// environment) applies only if aegis-updates supplies them, and not systemd or PM2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LaunchConfig {
     /// The current configuration, applied for this plan.
     Configured { plan: PlanId },
-    /// The settings and data that this binary last ran with, because an older binary may not support the
-    /// newest arguments or data format. If `plan`, which is being rolled back, has itself started this
-    /// binary, the settings from before that plan apply.
+    /// For a rollback: the settings and data that this binary last ran with, because an older binary may
+    /// not support the newest arguments or data format. `plan` is the plan that is being rolled back. If
+    /// that plan restarted the same binary with new settings, the settings from before the plan apply.
     #[serde(rename = "before")]
     Previous { plan: Option<PlanId> },
 }
@@ -210,8 +214,8 @@ impl Effect {
     /// Whether the effect can be interrupted at any point.
     ///
     /// That is safe for effects that only wait or send requests. Effects that write files or start
-    /// or stop a process run to completion. Otherwise they could keep changing the host after the
-    /// machine considers them finished.
+    /// or stop a process run to completion. Otherwise they could keep changing the host after `advance`
+    /// considers them finished.
     pub const fn is_interruptible(&self) -> bool {
         match self {
             Self::Drain { .. }

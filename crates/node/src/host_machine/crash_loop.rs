@@ -17,7 +17,8 @@ use super::memory::Memory;
 /// Two crashes within this time are a crash loop. The loop ends once the database has stayed up this
 /// long.
 const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
-/// The number of restarts remembered. No rule needs to count more.
+/// How many of the latest restarts are remembered. A crash loop needs two. The highest count that any
+/// rule needs is three, at which the `exits` module fails a verification.
 const RESTART_HISTORY_LEN: usize = 3;
 
 /// A new database process that neither this host nor an operator has asked for.

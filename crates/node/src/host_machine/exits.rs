@@ -23,12 +23,13 @@ const CRASHES_MAX: u64 = 3;
 pub struct ExitWatch {
     /// The latest process that a probe of this daemon has found.
     pub last_seen_process: Option<Process>,
-    /// The process manager's restart count when it was first read after this host's last start.
+    /// The process manager's count of automatic restarts at the first probe of the verification.
+    /// `count_crashes` subtracts it from later counts.
     pub restart_count_baseline: Option<u64>,
     /// When the new process was first found to have exited during verification.
     pub first_exit_ms: Option<u64>,
-    /// The database has restarted after verification. `report_recovery` reports that once it is healthy
-    /// again.
+    /// The database has restarted after verification, and `report_recovery` has yet to report the
+    /// restart.
     pub has_unreported_restart: bool,
 }
 
@@ -38,8 +39,8 @@ pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
     let expected_binary = context.ledger.expected.digest;
     if let Some(expected) = context.ledger.expected.process {
         let runs = &mut context.ledger.runs;
-        // A ledger that was loaded from disk may lack the run of its expected process. Add that run, so
-        // that an exit can be recorded for it.
+        // A ledger that was loaded from disk may expect a process that is missing from `runs`. Add the
+        // process, so that its exit can be recorded.
         if !runs.is_latest(expected) {
             runs.record_running(expected, expected_binary, probe.at_ms);
         }
@@ -60,12 +61,13 @@ pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
     }
 }
 
-/// Records that `exited` is gone, reports a possible crash once, and updates `ExitWatch`. Runs for every
-/// probe up to the first that finds the next process.
+/// Records that `exited` is gone, and updates `ExitWatch`. Every probe calls this again until a new
+/// process is found, but a possible crash is reported only once per process.
 fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) {
     let cause = find_cause(context, exited, probe);
     context.ledger.runs.record_end(cause, probe.at_ms);
-    // An operator has stopped the database. Until it is back, no exit counts against the release.
+    // An operator has stopped the database. Until it is back, an exit is no fault of the release, so it
+    // is not reported as a crash.
     if context.ledger.is_stopped_on_request() {
         return;
     }
@@ -82,8 +84,9 @@ fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) 
                 .first_exit_ms
                 .get_or_insert(probe.at_ms);
         }
-        // Only a supervised restart is reported here. If an unsupervised process was replaced, the
-        // probe's handler reports that as an external change.
+        // The process manager has started a new process. If that happened after verification, flag it for
+        // `report_recovery`. An unsupervised new process was started from outside aegis-updates, which
+        // other code reports as an external change.
         Some(process) if process.supervised => {
             context.memory.exits.has_unreported_restart |= step > Some(Step::Verifying);
         }
@@ -93,13 +96,15 @@ fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) 
 
 /// Returns what this probe shows about why `exited` is gone.
 ///
-/// A missing process proves no crash, because `systemctl restart` has such a gap too. The proof is
-/// that the process manager has started the next process automatically.
+/// A missing process does not prove a crash, because no process runs for a moment during `systemctl
+/// restart` either. A crash is certain only if the process manager has started the next process
+/// automatically.
 fn find_cause(context: &StepContext, exited: Process, probe: &HealthProbe) -> Cause {
     let manager = &probe.manager;
     let has_successor = !probe.is_down();
-    // Under PM2, the restart count alone does not distinguish a requested restart from a crash. It counts
-    // as proof only if this daemon has seen both the old process and its successor.
+    // PM2's restart count also includes the restarts that an operator has requested. `started_on_request`
+    // identifies those, but only by comparing PM2's data on two successive processes. A crash is
+    // therefore proven only if this daemon has probed both the old process and its successor.
     let last_seen = context.memory.exits.last_seen_process;
     let has_seen_both = has_successor && last_seen.is_some_and(|it| it.is_same_process(&exited));
     match context.ledger.step() {
@@ -131,7 +136,8 @@ pub(super) fn report_recovery(context: &mut StepContext) {
     };
     let is_verified = context.ledger.step() > Some(Step::Verifying);
     if std::mem::take(&mut memory.exits.has_unreported_restart) && is_verified {
-        // Restart the soak's healthy period, because no probe may have seen the database down.
+        // The soak measures from `since_ms`. Reset it here, because a quick restart can fall between two
+        // probes, so that neither finds the database unhealthy.
         if let HealthStreak::Good { since_ms, .. } = &mut memory.health {
             *since_ms = probe.at_ms;
         }
@@ -139,7 +145,7 @@ pub(super) fn report_recovery(context: &mut StepContext) {
         if let Some(cause) = &probe.manager.failure {
             detail += &format!("; {cause}");
         }
-        // `ActedIsolated` is the notice that writes free text to the journal.
+        // Despite its name, `ActedIsolated` serves for any notice that writes free text to the journal.
         reports::report(context, Report::Noticed(Notice::ActedIsolated { detail }));
     }
 }
@@ -174,9 +180,9 @@ fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) ->
     let probed_restarts = probed_restarts
         .filter(|restart| restart.at_ms > work.since_ms)
         .count();
-    // A probe from before verification must not set `restart_count_baseline`. Its count lacks the
-    // manager's attempts to start the binary while the host was preparing the files, and those would
-    // count as crashes.
+    // Verification began at `work.since_ms`. An older probe must not set `restart_count_baseline`. The
+    // manager may have tried to start the binary after that probe, while the host still kept it from
+    // running, and those failed attempts would be counted as crashes.
     if probe.at_ms < work.since_ms {
         return probed_restarts as u64;
     }

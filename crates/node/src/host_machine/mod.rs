@@ -3,8 +3,8 @@
 //!
 //! The entry point is `advance`. It is pure: it uses no clock, disk, network, randomness or async
 //! runtime. The host crate's `driver` supplies its inputs and performs the actions that it returns,
-//! so tests and the dry run can run the same code against a model host. An operation on the host,
 //! so tests and the dry run can run the same code against a simulated host. An operation on the host,
+//! such as a download or a stop, is an *effect*, and the driver's *executor* runs it.
 //!
 //! ```text
 //! Input                                         Action
@@ -39,13 +39,13 @@
 //! `Draining` takes the node out of rotation, `Flushing` has the database save its data, and `BackingUp`
 //! prepares the files for a rollback. `Swapping` renames the new binary into place. After the restart,
 //! `Verifying` waits for a healthy database, `Rejoining` returns the node to rotation, and `Soaking`
-//! checks that it stays healthy for a set time. Staging (downloading) the release is an earlier
-//! generation that needs no permit.
+//! checks that it stays healthy for a set time. The release is *staged* (downloaded) beforehand, under a
+//! separate intent that needs no permit.
 //!
 //! The rename is the *commit point*. Before it, the host can *revert*: abandon the work and return the
-//! node to rotation unchanged. It also does so in *isolation*, when it has lost contact with the cluster.
-//! After the commit point, a failure is only reported, and undoing the update takes a rollback, which is
-//! a new generation.
+//! node to rotation unchanged. One reason to revert is *isolation*, the loss of contact with the cluster.
+//! After the commit point, the host only reports a failure. Undoing the update then takes a rollback, for
+//! which the leader issues a new intent.
 //!
 //! | Modules | Role |
 //! |---|---|
@@ -56,14 +56,14 @@
 //! | `failure` | The class and the message with which work fails |
 //! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
 //! | `rotation`, `binaries`, `contact` | Client traffic, the binaries on this host, contact with the cluster |
-//! | `part` | The substeps of each phase, as the ledger stores them |
+//! | `part` | The substeps of each step, which the ledger stores so that work resumes after a crash |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
 //! | `health_streak`, `health_gate`, `exits`, `crash_loop` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `runs` | The record of the database's processes, and the crash counts |
 //! | `requested_stop` | An operator's stop of the database during a plan |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `exit_rollback` | A rollback that is postponed until the process exits, because a stop would lose its data |
-//! | `data_checks`, `data_loss` | Protection of client data |
+//! | `data_checks`, `data_loss`, `delivery` | The checks that protect client data, and the reporting of their results |
 //! | `fence` | How long the firewall makes clients wait, and a rollback's last start without that firewall |
 //! | `statements` | Whether clients' statements fail more often on the release |
 
@@ -120,8 +120,8 @@ pub use runs::LastExit;
 ///
 /// The caller must follow these rules:
 ///
-/// - Pass `Input::Restarted` first, once the executor's lock is held. Otherwise an effect of the
-///   previous daemon could still be running.
+/// - Pass `Input::Restarted` first, and only after taking the lock that allows one executor per host.
+///   Without that lock, an effect of the previous daemon could still be running.
 /// - Sync the ledger before performing any action that follows `Action::Persist`. Otherwise a crash
 ///   could leave an effect that the ledger does not record.
 /// - Pass `AppliedState`, `HealthProbe`, `Contact` and `Tick` periodically. The machine queues

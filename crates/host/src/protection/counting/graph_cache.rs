@@ -22,7 +22,7 @@ pub(super) struct GraphVersion {
     file_modified: SystemTime,
 }
 
-/// The last count of the graph (`Items`, its record counts by name), and the version that was counted.
+/// The graph's cached record counts (`Items`), and the `GraphVersion` at which they were taken.
 #[derive(Default)]
 pub(in crate::protection) struct GraphCount(Mutex<Option<(GraphVersion, Items)>>);
 
@@ -35,7 +35,8 @@ impl GraphCount {
     }
 
     /// Caches the graph's count from `reading`, a count of the whole database. The caller must have read
-    /// `version` before it counted. Otherwise a change during the count would go unnoticed.
+    /// `version` before it counted. Otherwise a change during the count would go unnoticed. If `version`
+    /// is `None`, the cache is emptied.
     ///
     /// `survey` describes the data files. If it shows that Aegis cannot write the graph's file, the cache
     /// is emptied, because the graph could then change while its version stays the same.

@@ -1,23 +1,25 @@
 //! Records when this node may have missed writes that its peers replicated to it.
 //!
 //! While the database is down, a helper process (the *listener*) stores those writes, and replays them
-//! later. During a plan, `Standby` *watches* the node: in periodic *passes* it takes a *sample* of
-//! whether the database or a listener can receive writes. An *outage* is a period in which neither could.
+//! later. An *outage* is a period in which neither the database nor a listener could receive writes. To
+//! find outages, `Standby` *watches* the node during a plan: it regularly checks which of the two is
+//! there. One such check is a *sample*.
 //!
-//! The *record* is the watch's stored state. Each event adds a *note*, a message for the operator, and
-//! possibly a *loss*, which waits in `unreported` until the host's ledger has it. `data::replication` in
-//! the `node` crate decides which notes are losses.
+//! Each event below adds a `Note`, a message for the operator, to the state that `Standby` stores on disk
+//! (the *record*, locked by `RecordGuard`). If writes may be missing, the event also adds a *loss* to the
+//! record's `unreported` list. The loss stays there until it is in the host's ledger, from which it is
+//! reported to the cluster.
 //!
-//! | Event | Effect on the record |
+//! | Event | What it adds |
 //! |---|---|
-//! | A sample shows an outage, or the daemon was paused while no listener ran | A note and its loss are added |
-//! | The listener has finished a replay | The notes and losses of its report are added |
-//! | New notes only describe an outage, and no node replicates | They are withdrawn |
-//! | Every peer was down during the outage too | The `reboots` module withdraws the note and the loss |
-//! | The *review* of an outage asks the peers what they wrote | The `review` module withdraws or counts the loss |
-//! | A loss has reached the ledger | It is removed |
+//! | A sample shows an outage or a hung database | A note and a loss |
+//! | The daemon was paused while no listener ran | A note and a loss |
+//! | More SQL statements fail on the new release | A note and a loss |
+//! | The listener has finished a replay | The notes and losses that follow from its `Report` |
 //!
-//! Each pass saves any unsaved change. Nothing here touches the database or the stored writes.
+//! Two other modules can later *withdraw* (remove) the loss of an outage, by showing that no write was
+//! missed. `reboots` shows that every peer was down too. `review` asks the peers whether they wrote
+//! anything meanwhile, which is called a *review*.
 
 use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{MutexExt as _, run_blocking, since_boot_ms, tcp, unix_ms};
@@ -37,7 +39,8 @@ use crate::helper::listener::ListenerSettings;
 const NOTES_MAX: usize = 16;
 
 impl Standby {
-    /// Keeps, for the next sample, how long the database has left a probe unanswered.
+    /// Remembers how long this health probe waited, if the database did not respond. The next sample uses
+    /// that time to detect a hung database.
     pub(crate) fn note_probe(&self, probe: &HealthProbe) {
         let unanswered_ms = (!probe.has_response).then_some(probe.waited_ms);
         *self.unanswered_ms.locked() = unanswered_ms;
@@ -67,7 +70,8 @@ impl Standby {
         record.save().await
     }
 
-    /// Forgets the losses that have reached the ledger, and the outage that caused them.
+    /// Removes `losses` from `unreported`, now that the ledger has them. Also forgets the time of the
+    /// outage, which `reboots` needs only while it can still withdraw a loss.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn confirm_losses_reported(
         &self,
@@ -81,7 +85,8 @@ impl Standby {
 }
 
 impl RecordGuard<'_> {
-    /// Returns the listener's settings, if the node is watched and peers replicate to it.
+    /// Returns the listener's settings, if the node is being watched (`coverage` is set) and has peers
+    /// that replicate to it.
     pub(super) fn listener_with_peers(&self) -> Option<&ListenerSettings> {
         let listener = &self.coverage.as_ref()?.listener;
         (!listener.peers.is_empty()).then_some(listener)
@@ -115,19 +120,22 @@ impl RecordGuard<'_> {
         let last_sample = self.cache.sample_unix_ms.replace(now);
         let had_possible_loss = self.unreported.contains(&possible_loss());
         self.note_unless_unreplicated(Vec::from_iter(note)).await;
-        // A review can withdraw the loss only if this outage is its sole cause, so it must be new.
+        // `possible_loss()` is the loss of an unknown number of writes. A review that finds this outage
+        // harmless removes that loss, so open a review only if no earlier event had added the same loss.
         if is_down && !had_possible_loss && self.unreported.contains(&possible_loss()) {
             self.open_review();
         }
-        // Likewise, keep the outage's time for `reboots` only if no other loss was waiting.
+        // `reboots` needs the time of the outage, to check whether the peers were down too. Store that
+        // time only if this outage is the cause of every unreported loss.
         if is_down && !had_loss && !self.unreported.is_empty() {
             let outage = last_sample.map(|last| Outage::found(now, last));
             self.outage = self.plan.zip(outage);
         }
     }
 
-    /// Records `notes`. Withdraws them again if they only show that the node could not take writes, and
-    /// no node replicates its writes, because then none was missed.
+    /// Adds `notes` and their losses to the record. Removes them again if every note only shows that this
+    /// node could not take writes, and no node of the cluster replicates. No write was sent in that case,
+    /// so none was missed.
     pub(super) async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
         let is_outage = |it: &Note| {
             matches!(
@@ -147,7 +155,8 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Records each note, and its loss unless the plan accepts the loss of replicated writes.
+    /// Appends each note to the record's `findings`, the messages for the operator. Also adds the loss
+    /// that the note implies, unless the plan accepts the loss of replicated writes.
     pub(crate) fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
         for note in notes {
             tracing::info!("{note}");
@@ -161,22 +170,26 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Adds the `loss` that `note` implies. If the cause is not an outage (`Note::Down`), neither
-    /// `reboots` nor `review` may withdraw the loss, because they can only show that an outage was
-    /// harmless.
+    /// Adds the `loss` that `note` implies to `unreported`.
+    ///
+    /// `reboots` and `review` can only show that an outage (`Note::Down`) was harmless. For any other
+    /// cause, this function therefore keeps them from withdrawing the loss: it forgets the outage's time,
+    /// and closes an open review.
     fn add_loss(&mut self, note: &Note, loss: LostData) {
         if *note != Note::Down {
             self.outage = None;
         }
         match note {
             Note::Down => {}
-            // The listener was killed in the outage that is under review, whose loss is already recorded.
+            // The listener was killed in the outage that is being reviewed, as in a reboot. That is no
+            // second cause, and the outage's loss is already recorded.
             Note::Interrupted if self.review.is_some() => return,
             // The review cannot rule out this second cause, so close it and let the loss stand.
             _ if self.is_review_open() => self.review = Some(Review::Closed),
             _ => {}
         }
-        // `table_gaps` names the tables that an earlier loss affected, and does not describe this loss.
+        // `table_gaps` lists the tables that lacked rows after the previous loss. Clear it, so that the
+        // list is not shown for this new loss.
         self.standby.table_gaps.locked().0.clear();
         // Losses with a count of writes add up. Equal losses without a count are recorded only once.
         if loss.records.is_some() || !self.unreported.contains(&loss) {
@@ -184,8 +197,9 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Adds the listener's report of a finished replay to the record, and clears the report. If the
-    /// report cannot be cleared yet, the next call adds only what is new in it.
+    /// Turns the listener's report of a finished replay into notes and losses, and then clears the
+    /// report's file. `cache.collected` remembers what was read, so that no write is counted twice if the
+    /// file cannot be cleared yet.
     pub(crate) async fn collect_report(&mut self) -> Result<(), DataError> {
         let control = self.site.control();
         let report = control.report()?;
@@ -216,8 +230,8 @@ impl RecordGuard<'_> {
     }
 }
 
-/// Returns `report` without the writes that `earlier` has counted. Its boolean fields are kept, because a
-/// flag that was already set does not show whether its event has happened again.
+/// Returns `report` with the counts of `earlier` subtracted. Flags such as `paused` are returned
+/// unchanged, even if `earlier` had them set too, because the event may have happened a second time.
 fn added_since(earlier: &Report, report: &Report) -> Report {
     Report {
         replayed: report.replayed.saturating_sub(earlier.replayed),

@@ -13,7 +13,8 @@ use crate::base::digest::Digest;
 /// A file up to this size may hold no records: only a format's header, a timestamp or a compressed empty
 /// list.
 const HEADER_BYTES_MAX: u64 = 48;
-/// A new format or a compaction may shrink a file by up to this factor without losing data.
+/// A new layout or a compaction may shrink a file, or the number of values in a JSON file, by up to this
+/// factor without losing data.
 const LAYOUT_FACTOR: u64 = 4;
 /// Better compression may shrink a binary file by up to this factor without losing data.
 const CODEC_FACTOR: u64 = 10;
@@ -79,8 +80,8 @@ impl Content {
         self.measure == Measure::Empty
     }
 
-    /// Whether the file has lost its data, because its `later` content is too small to hold that data in
-    /// any form. A doubtful case does not count as a loss.
+    /// Whether a file that had this content has lost its data, given its `later` content. That is assumed
+    /// only if `later` is too small to hold the data in any form. A doubtful case is not a loss.
     pub(super) fn collapses_to(self, later: Self) -> bool {
         let shrinks_by = |factor| later.bytes.saturating_mul(factor) < self.bytes;
         match (self.measure, later.measure) {
@@ -92,8 +93,9 @@ impl Content {
                     values: remaining, ..
                 },
             ) => remaining * LAYOUT_FACTOR < values,
-            // A file that has become JSON, or that is now as small as a header, has not merely been
-            // compressed better. The stricter `LAYOUT_FACTOR` therefore applies to these two cases.
+            // Better compression cannot explain a binary file that has become JSON, or a file that is now
+            // as small as a header. These two arms therefore use `LAYOUT_FACTOR`, and not the more
+            // tolerant `CODEC_FACTOR`.
             (Measure::Opaque { .. }, Measure::Json { .. }) => shrinks_by(LAYOUT_FACTOR),
             _ if later.bytes <= HEADER_BYTES_MAX => shrinks_by(LAYOUT_FACTOR),
             // Another first byte suggests another format, whose size cannot be compared.

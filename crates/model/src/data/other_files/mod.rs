@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 pub use self::content::Content;
 use crate::base::digest::Digest;
 
-/// Marks the name of an entry in a restore, which has one list for the models and the entries that it
-/// replaces. No model's name starts with this prefix.
+/// A restore request names the models and the entries to restore in a single list. This prefix marks the
+/// entries in that list, as in `./wal`. No model's name starts with it.
 pub const PATH_PREFIX: &str = "./";
 /// How many `Baseline` listings a host keeps: enough for the updates that can be rolled back, and for
 /// some rehearsals in between.
@@ -35,10 +35,11 @@ pub type OtherFiles = BTreeMap<String, OtherFile>;
 pub struct OtherFile {
     /// A summary of the file's content, by which two listings are compared.
     pub content: Content,
-    /// The file does not depend on the release: every version of the database has it, or another Unix
-    /// user owns it.
+    /// Whether the file is unrelated to any release: every version of the database has it, or it belongs
+    /// to another Unix user than the database's. The check of a rollback skips such a file.
     pub is_common: bool,
-    /// Whether the binary of a trial opened, created or replaced the file. `None` if unknown.
+    /// In a listing from a trial, whether the tried binary opened, created or replaced the file. This
+    /// shows which entries that binary uses. `None` if unknown.
     pub was_opened: Option<bool>,
 }
 
@@ -48,19 +49,23 @@ pub struct OtherFile {
 pub struct History {
     /// Oldest first.
     baselines: Vec<Baseline>,
-    /// The last change of binary that a trial has checked, as `[from, to]`, and the non-empty entries
-    /// that the change does not endanger. These entries need no further trial for the same change.
+    /// The result of the latest trial of a switch between two binaries: their digests as `[from, to]`,
+    /// and the non-empty entries in which the switch loses nothing. A later check of the same switch
+    /// needs no new trial for these entries.
     pub cleared: Option<([Digest; 2], BTreeSet<String>)>,
 }
 
-/// A listing of the other files as a new release wrote them before any client reached it. A rollback may
-/// drop this content, because no client's data is in it.
+/// A listing of the other files as a new release wrote them before any client reached it.
+///
+/// Before a rollback, the host compares the current files with these listings. Content that a baseline
+/// already has was not written by a client, so the rollback may drop it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Baseline {
     /// The previous binary and the new one.
     pub binaries: [Digest; 2],
-    /// The listing comes from a rehearsal, and not from the real restart. The host keeps a baseline of
-    /// each kind, because only a rehearsal shows what the release writes when it stops.
+    /// Whether the listing comes from a rehearsal, or else from the real restart. The host keeps one of
+    /// each. The real restart is listed while the release still runs, so only the rehearsal's listing has
+    /// what the release writes when it stops.
     pub is_rehearsed: bool,
     pub files: OtherFiles,
 }
@@ -89,7 +94,8 @@ impl History {
         self.baselines.drain(..surplus);
     }
 
-    /// Returns the listings of the updates that replaced the binary `previous`, for a rollback to it.
+    /// Returns the baseline listings of every update away from the binary `previous`. A rollback to
+    /// `previous` is checked against them.
     pub fn baselines_after(&self, previous: Digest) -> Vec<&OtherFiles> {
         self.baselines
             .iter()

@@ -1,25 +1,28 @@
-//! Finds what a proposed start of the database would lose of the *other files*: those in the data
-//! directory that belong to no *model* (kind of data) that the host can count. An example is a
-//! write-ahead log (a *log*) that a later release has introduced.
+//! Finds which of the *other files* would lose data if the host started a given binary. These are the
+//! files in the data directory that belong to no *model* (kind of data) whose records the host can count.
+//! An example is a write-ahead log (a *log*) that a later release has introduced.
 //!
-//! `evidence::file_risks` holds the rules. This module gathers their input, and turns their result into
-//! losses of the pseudo model `other-files`. Every restore that it adds comes with such a loss, so none
-//! runs without the operator's consent (`--accept-loss`).
+//! This is one part of the data decision, which plans a `Start`: what to restore from a saved copy of the
+//! data directory before the binary runs. The decision runs first as a *rehearsal* while the node still
+//! serves, again after the drain, and once more after the database has stopped.
+//!
+//! `evidence::file_risks` holds the rules. This module gathers their input, and reports each loss under
+//! the name `other-files`, as if that were a model. Restoring a file discards its newer content, so a
+//! restore is reported as a loss too. The operator must accept every loss with `--accept-loss`.
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | Target, writer | The binary to start, and the one that wrote the current files |
+//! | Target | The binary to start. In a rollback, it is the old binary |
+//! | Writer | The binary that wrote the current files |
 //! | Listing | The paths of the other files, each with a summary of its content |
-//! | Trial | A run of binaries on a scratch copy. Its `stops` hold a listing after each clean stop |
-//! | Rehearsal | The first run of this decision, with its trials, while the node still serves |
-//! | The target's own copy | The copy of the data directory from before the update that replaced the target |
+//! | Trial | A run of binaries, one after another, on a scratch copy. Its `stops` hold a listing after each has exited |
+//! | The target's own copy | In a rollback, the copy that was saved just before the target was updated |
 //! | Entry | A file or directory at the top of the data directory. A restore replaces whole entries |
-//! | Cleared entry | One that an earlier trial of the same two binaries has already judged |
+//! | Cleared entry | An entry that a trial of this writer and target has checked, so that later checks can skip the trial |
 //!
-//! The decision runs again after the drain, and once more after the database has stopped.
-//!
-//! An `ask_` call returns a fact that the host has gathered, from `facts.answers`. If the fact is
-//! missing, the call returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! This code performs no I/O. An `ask_` function returns a fact from `facts.answers`. If the fact is
+//! missing, it returns `Stop::Ask`, which ends the decision early. The host then gathers the fact, and
+//! runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +41,8 @@ use crate::data::evidence::{
 /// Stands for the listing of a copy that does not exist.
 static NO_FILES: OtherFiles = OtherFiles::new();
 
-/// Returns what `start` would lose of the other files. Adds to `start` the restores that those losses
-/// entail, and the cleared entries.
+/// Returns what the planned `start` would lose of the other files. Also adds to `start` the restores of
+/// files that cannot stay as they are, and sets its `cleared_entries`.
 pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     // The restore of a `--back-up-data` copy replaces every file, and lists its own losses.
     if facts.layout.storage != Storage::Directory || start.restores_backup {
@@ -48,12 +51,11 @@ pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop
     let binaries = [facts.writer, facts.task.target];
     start.cleared_entries = facts.file_history.cleared(binaries);
     let already_lost = emptied_by_failed_start(facts, start)?;
-    // Only a rehearsal records `survivors` (the in-memory models that the target keeps), so its presence
-    // shows that one has run.
+    // `survivors` is a result that only a rehearsal records. Its content does not matter here.
     let was_rehearsed = facts.survivors().is_some();
     let newly_lost = if was_rehearsed && facts.live != Live::Stopped {
-        // The rehearsal has judged the running database's files. The next useful check is the one after
-        // the real stop, which shows more than another trial would.
+        // The drained database still runs, and the rehearsal has already judged its files. Wait for the
+        // check after the database has stopped, which shows more than another trial would.
         Vec::new()
     } else if facts.task.is_rollback || facts.task.policy.restore_copy.is_some() {
         lost_by_rollback(facts, start)?
@@ -67,11 +69,12 @@ pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop
     Ok(losses)
 }
 
-/// Returns the loss in the files that an unverified binary has emptied in an earlier attempt of this
-/// restart. It applies only if clients could reach that binary (`Situation::Exposed`).
+/// Handles a start that follows a failed one, in which a binary ran and clients could reach it, but its
+/// data never passed the checks (`Situation::Exposed`). Returns the loss of the files that this binary
+/// emptied, or `None` in any other situation.
 ///
-/// For a rollback, this adds the restore of those files to `start`. The loss is then whatever clients
-/// have written to them since the copy was made.
+/// A rollback restores those files from the target's own copy, so this adds that restore to `start`. The
+/// loss is then only what clients have written to them since the copy was made.
 fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
     let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(None);
@@ -95,12 +98,13 @@ fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Lo
     Ok((!paths.is_empty()).then_some(changes))
 }
 
-/// Returns the further losses that `--accept-loss other-files` would cause, so that the operator sees
-/// them before giving that consent.
+/// Returns the losses in known models that `--accept-loss other-files` would cause as a side effect, so
+/// that the operator sees them before passing that option.
 ///
-/// With `--restore-copy`, and in a rollback with `--skip-rehearsal`, the host restores every model whose
-/// loss the operator accepts. Accepting `other-files` also accepts the models in
-/// `Layout::in_other_files`, so their changes since the copy would be discarded too.
+/// The option also covers the models in `Layout::in_other_files`, because a host that does not know those
+/// models treats their files as other files. With `--restore-copy`, and in a rollback with
+/// `--skip-rehearsal`, the host restores every model whose loss is accepted. That discards the changes to
+/// those models since the copy.
 fn models_restored_by_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
     let own_copy = facts
@@ -113,8 +117,8 @@ fn models_restored_by_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     Ok(Loss::of_each(&models, &Amount::ChangesSince(copy.clone())))
 }
 
-/// Returns the models that may differ from the copy. A running process can hold changes that its
-/// files lack, so every model in which it has records counts.
+/// Returns the models that may differ from `copy`. If the running database was counted, that includes
+/// every model in which it has records, because it may hold changes that are not in its files yet.
 fn possibly_changed(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
     let mut models = facts.ask_what_changed_since(copy)?;
     if let Some(live) = facts.counted() {
@@ -163,21 +167,23 @@ fn lost_by_rollback(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop>
         let paths = risks.keys().filter(|path| kinds.contains(&risks[*path]));
         paths.cloned().collect()
     };
-    // `Unreadable` files are those that the target cannot use as they are, and `Mismatched` ones are logs
-    // that do not fit the restored models. Both are restored. The target ignores `Hidden` files, which
-    // stay.
+    // There are three kinds of risk:
+    // - `Unreadable`: the target cannot use the file as it is, so it is restored.
+    // - `Mismatched`: the file is a log that is newer than the models which `start` restores, so it is
+    //   restored with them.
+    // - `Hidden`: the target ignores the file. It stays, but its data is unavailable.
     let to_restore = paths_with(&[Risk::Unreadable, Risk::Mismatched]);
-    // The loss names the files that the target will not read. `risks` also lists the old path of a
-    // renamed file, which is omitted because it no longer exists.
+    // The loss names the files that the target will not read. If the writer has renamed a file, `risks`
+    // has both paths, so drop the one that no longer exists.
     let mut unread = paths_with(&[Risk::Unreadable, Risk::Hidden]);
     unread.retain(|path| rollback.now.contains_key(path));
 
     let source = source_copy(facts, start);
     let mut losses = vec![discarded_changes(source.as_ref(), unread)];
     if let Some(copy) = &source {
-        // The next start replays a restored log over the current models, which can overwrite newer
-        // values, so those models count as losses too. They are not restored with the log, because that
-        // would discard even more.
+        // If the restore brings back an old log, the database replays it at the start, and may overwrite
+        // newer values. Report a loss for each model that the log can affect and that may have changed
+        // since the copy. Restoring those models too would discard even more.
         if rollback.revives_log(&to_restore) {
             let logged = &facts.layout.restorable - &facts.layout.in_other_files;
             let overwritten = &possibly_changed(facts, copy)? & &logged;
@@ -225,8 +231,8 @@ fn gather_listings<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollbac
         restores_models: restored.is_some(),
         target_reads_less: false,
     };
-    // Trials are slow, so they are skipped if every file that differs from the copy (`suspects`) is in a
-    // cleared entry. A file that is named like a log never counts as cleared.
+    // `suspects` are the files that differ from the copy. If all are in cleared entries, skip the slow
+    // trials. A file that is named like a log is always checked again.
     let is_cleared =
         |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_wal_name(path);
     if rollback.suspects().iter().all(is_cleared) {
@@ -238,9 +244,11 @@ fn gather_listings<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollbac
     }
 }
 
-/// For a stopped database, tries the writer and the target on the files, and adds to `known` the listing
-/// that each leaves, and whether the target counts fewer records. The trials are separate: in a joint
-/// one, the writer would apply and empty a log that the target will find at the real start.
+/// Used once the database has stopped. Asks for one trial of the writer and one of the target. Adds to
+/// `known` the listing after each trial, and whether the target counts fewer records than the writer.
+///
+/// Each binary gets a fresh scratch copy. On a shared one, the writer would apply and empty the log, so
+/// the target would not be tested on the log that it will find at its real start.
 fn add_separate_trials<'a>(
     facts: &'a Facts,
     mut known: Rollback<'a>,
@@ -259,9 +267,9 @@ fn add_separate_trials<'a>(
     Ok(known)
 }
 
-/// For a running database, tries the writer and then the target on one copy, and adds to `known` the
-/// listing that each leaves. The database may not have saved or emptied its log yet, so the writer's stop
-/// in the trial stands in for the real stop. Returns `None` if the trial did not get that far.
+/// Used while the database runs. Asks for a trial of the writer and then the target on one scratch copy,
+/// and adds to `known` the listing after each. The live database may have unsaved data, so the files that
+/// the writer leaves in the trial replace `known.now`. Returns `None` if the trial has no such listing.
 fn add_joint_trial<'a>(
     facts: &'a Facts,
     mut known: Rollback<'a>,
@@ -290,8 +298,8 @@ fn discarded_changes(source: Option<&CopyId>, unread: Vec<String>) -> Loss {
     Loss::new(OTHER_FILES, amount)
 }
 
-/// Adds the restore of the entries that contain `paths`, unless `start` already restores them. A restore
-/// lists an entry among its models, marked with `PATH_PREFIX`.
+/// Adds to `start` a restore from `copy` of the entries that contain `paths`, unless `start` already
+/// restores them. `Restore::models` holds both models and entries, and `PATH_PREFIX` marks the entries.
 fn add_restore(start: &mut Start, copy: &CopyId, paths: &[String]) {
     let as_model = |path: &String| format!("{PATH_PREFIX}{}", entry_of(path));
     let mut entries: BTreeSet<String> = paths.iter().map(as_model).collect();
@@ -308,7 +316,8 @@ fn ask_for_listing(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {
     listing.ok_or(Stop::Ask(Question::OtherFiles(files)))
 }
 
-/// Asks for a trial that starts and cleanly stops each binary. Returns `None` if this host cannot run it.
+/// Asks for a trial that starts and cleanly stops each binary. Returns `None` if this host cannot run
+/// trials. Fails if the trial was interrupted, unless `--skip-rehearsal` is set.
 fn ask_for_clean_stops<'a>(
     facts: &'a Facts,
     binaries: &[Digest],

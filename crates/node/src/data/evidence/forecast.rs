@@ -23,9 +23,9 @@ pub(super) enum Forecast {
     TrialFailed(DataError),
 }
 
-/// Predicts a rollback from the new binary's reading (`new`) and the old binary's later reading of the
-/// same files (`old`). `old` is an error if the old binary did not start. The result also states how
-/// long the restart on the old binary took.
+/// Predicts what a rollback would convert or lose, by comparing two readings of the same files: the new
+/// binary's (`new`), and the old binary's afterwards (`old`). `old` is an error if the old binary did not
+/// start. The findings also state how long the restart on the old binary took.
 ///
 /// `before_update` is what the old binary read before the new one touched the files, if that is known.
 pub(super) fn rollback(
@@ -55,9 +55,10 @@ pub(super) fn rollback(
             Some(Ok(outcome)) => outcome,
         };
         if let [Ok(new_again), Ok(old_again)] = outcome.readings() {
-            // `expected` has the new binary's second counts for the items that shrank in the first
-            // trial and whose oldest record has not expired since. If the old binary again reads fewer
-            // records there, the loss is real.
+            // `expected` holds the new binary's counts from the second trial, for the items in which the
+            // old binary read fewer records in the first. It omits an item whose oldest record has
+            // vanished between the trials, because expiry explains that item's difference. If the old
+            // binary again reads fewer records than `expected`, the loss is real.
             let expected = shrunk_without_expiry(new, old, new_again);
             unread_by_old.extend(expected.loss(&loss.model, old_again));
         } else {
@@ -76,9 +77,9 @@ pub(super) fn rollback(
 /// Turns the losses into findings: one for each model that a rollback would convert, and a single one
 /// for all the other losses.
 ///
-/// To convert a model, the new binary exports it in a form that the old one reads. That keeps all
-/// records only if the new binary reads all of the model's files, apart from those that were already
-/// unreadable before the update.
+/// To convert a model, the new binary exports its records in a form that the old binary reads. The export
+/// would omit any file that the new binary cannot read, so a model is convertible only if the new binary
+/// reads all of its files. Files that were already unreadable in `before_update` are exempt.
 fn describe_losses(
     facts: &Facts,
     before_update: Option<&Reading>,

@@ -4,8 +4,9 @@
 //! down, a helper process on its host (the *listener*) stores the writes, and replays them later.
 //!
 //! - `ActivePlan` describes how the current plan protects those writes.
-//! - `Watch` finds the outages in which neither the database nor a listener received writes. The
-//!   `missed_writes` module then decides whether such an outage was harmless.
+//! - `Watch` compares regular checks of the node (`Sample`), to find the *outages* in which neither the
+//!   database nor a listener received writes. The `missed_writes` module then decides whether such an
+//!   outage was harmless.
 //! - `Report` holds what became of the writes that a listener stored.
 //! - `Note` is one finding for the operator, and `Note::loss` decides whether it counts as a loss.
 
@@ -22,14 +23,16 @@ use serde::{Deserialize, Serialize};
 
 use super::row_gaps::RowFinding;
 
-/// How long a peer waits for a response. After a longer pause, a write may be missing or repeated.
+/// How long a peer waits for a response. If the listener or the daemon is suspended for longer than this,
+/// a write may be missing or repeated.
 pub const PAUSE_MAX_MS: u64 = 5_000;
-/// When a peer begins its third and last attempt. Each attempt waits 5 s for a response.
+/// How long after its first attempt a peer begins its third and last. Each attempt waits 5 s.
 const LAST_ATTEMPT_MS: u64 = 10_000;
 /// When a peer's last attempt times out.
 const GIVES_UP_MS: u64 = 15_000;
-/// The most that the time between two samples adds to a *stall*, a period in which the database does not
-/// respond. If the daemon itself was paused for longer, the database may have responded meanwhile.
+/// A *stall* is a period in which the database does not respond. The time between two samples adds at
+/// most this much to its length. A longer gap means that the daemon itself was not running, and the
+/// database may have responded meanwhile.
 const SAMPLE_GAP_MAX_MS: u64 = 2_000;
 
 const MAY_MISS: &str = "so replicated writes may be missing";
@@ -40,9 +43,10 @@ pub struct ActivePlan {
     pub id: PlanId,
     /// The operator has accepted the loss of this node's replicated writes.
     pub accepts_loss: bool,
-    /// The host delays reporting a possible loss until the plan has ended, paused or begun its rollback.
-    /// A report would pause the plan, and a paused plan does not roll a failed node back. Meanwhile, the
-    /// host's health samples show the loss.
+    /// Whether the host waits to report a possible loss to the cluster until the plan has ended, paused
+    /// or begun its rollback. A reported loss pauses the plan, which would keep the plan from rolling a
+    /// failed node back. Meanwhile, the loss is visible in the health data that the host sends to the
+    /// leader.
     pub defers_reports: bool,
     /// The node's update, rollback or drain has been granted, and has not ended.
     pub is_node_in_progress: bool,
@@ -89,13 +93,14 @@ impl ActivePlan {
 pub struct Sample {
     pub at_ms: u64,
     pub receivers: Receivers,
-    /// The listener takes every write, even if the database's port is open.
+    /// Firewall rules send every replicated write to the listener, even if the database's port is open.
     pub is_diverted: bool,
     /// How long the latest health probe waited, if it got no response.
     pub unanswered_ms: Option<u64>,
 }
 
-/// Identifies who can receive a write. Each number changes when its process is replaced.
+/// The processes that can receive a write. Each number is an ID that changes when its process is
+/// replaced, so two samples show whether the same process was there throughout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receivers {
     /// `None` while the database's port is closed.
@@ -137,9 +142,10 @@ impl Watch {
         let is_direct = stayed_open && !sample.is_diverted;
         let unanswered_ms = sample.unanswered_ms.filter(|_| is_direct);
         self.stall = unanswered_ms.map(|waited_ms| (sample.at_ms, stalled_ms.unwrap_or(waited_ms)));
-        // While peers reach the same process directly, even their last attempt can still succeed. If the
-        // process has exited or the listener has taken over, the waiting attempt was cut off. The write
-        // is then lost unless the peer has another attempt left.
+        // A peer's request is waiting at the stalled database. If it can keep waiting there
+        // (`is_direct`), the write is lost only when the peer's last attempt times out. If the process
+        // has exited or the listener has taken over, the request was cut off. The write is then lost if
+        // that was already the last attempt.
         let limit_ms = if is_direct {
             GIVES_UP_MS
         } else {
@@ -168,7 +174,7 @@ pub struct Report {
     pub dropped: u64,
     /// A listener ended before it had delivered its writes.
     pub interrupted: bool,
-    /// New writes were let past the stored ones, because the replay could not catch up.
+    /// The replay could not catch up, so new writes reached the database before older stored ones.
     pub reordered: bool,
     /// The listener did not run for longer than a peer waits, as on a suspended host.
     pub paused: bool,
@@ -217,7 +223,8 @@ pub enum Note {
     Unmeasured(String),
     #[error("the database was down without a write listener, {MAY_MISS}")]
     Down,
-    /// The host removed its firewall rules for a last attempt to start the database.
+    /// The database failed to start, so the host made a last attempt without the firewall rules that send
+    /// the peers' writes to the listener.
     #[error("the database was started without a write listener, {MAY_MISS} or out of order")]
     SteppedAside,
     /// More statements fail on the new release. Aegis does not count the peers' statements separately, so
@@ -236,8 +243,8 @@ pub enum Note {
     /// The result of comparing this node's row counts with its peers'.
     #[error("{0}")]
     Rows(RowFinding),
-    /// These tables differ from the peers' after an outage. `loss` returns nothing for this note, because
-    /// the caller replaces the outage's possible loss with a definite one.
+    /// These tables lack rows that the peers have after an outage. `Note::loss` returns nothing for this
+    /// note, because the host reports the missing rows itself, in place of the outage's `possible_loss`.
     #[error("after the outage, {0}")]
     Gaps(TableGaps),
 }
@@ -293,8 +300,9 @@ pub fn possible_loss() -> LostData {
     LostData::new(REPLICATED_WRITES, None, LossCause::Interrupted)
 }
 
-/// Whether a loss must pause the plan at once, because it is certain and the next node's restart
-/// would repeat it.
+/// Whether a loss must pause the plan at once. That holds only if the listener's store for writes was
+/// full: writes are then certainly missing, and the next node's restart would lose writes in the same
+/// way.
 pub fn pauses_plan(loss: &LostData) -> bool {
     loss.cause == LossCause::StoreFull
 }

@@ -7,13 +7,16 @@
 //! 2. `export_for_reboot` saves what Aegis forgets when it restarts: the secrets in its vault, and the
 //!    settings of its shield (its request filter).
 //!
-//! After the stop, the procedure `catch_up` imports the export into the next process, as it does after a
-//! crash. A stop for the restore of a database backup is prepared in the same way, with
-//! `check_backup_restore` as the first step.
+//! After the stop, `catch_up` in another module imports the export into the next database process.
+//! Restoring a database backup also stops the database, and takes the same two steps, with
+//! `check_backup_restore` in place of `check_stop`.
 //!
-//! The *carry* is the stored record of the export, and of the process that has the secrets. A `Step`
-//! holds the host and its stored records for one procedure. `answer` runs a decision function, and
-//! gathers each further fact that the function asks for.
+//! The functions use three helpers:
+//!
+//! - `Step` gives access to the host and to `records`, the stored state of the data checks.
+//! - The *carry* is the part of that state that describes the last export, and which database process has
+//!   the secrets in its memory.
+//! - `answer` runs a decision function, and gathers each further fact that the function asks for.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::format_names;
@@ -66,8 +69,8 @@ pub enum RebootNote {
 }
 
 /// Fails if stopping the database would lose data that `policy` does not accept. Otherwise returns the
-/// findings for the operator, including the accepted losses. It stores no records and does not restart
-/// the database, so a preview can call it.
+/// findings for the operator, including the accepted losses. It changes no stored state and does not
+/// restart the database, so a preview can call it.
 pub async fn check_stop(
     host: &mut impl DataHost,
     policy: &DataPolicy,
@@ -83,7 +86,7 @@ pub async fn check_stop(
     };
     facts.moves_clients = step.host.moves_clients().await;
     // While the database is down, the host must store the writes that peers replicate to it. If it
-    // cannot, missing them needs consent.
+    // cannot, `without_write_store` decides whether the node may miss them.
     let writes = match step.host.check_write_store().await {
         Ok(()) => Ok(Vec::new()),
         Err(why) => step.without_write_store(&facts, why),
@@ -116,9 +119,10 @@ pub async fn check_backup_restore(
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Counts the records and gathers the other facts for a decision about a stop. `task` builds the
-    /// request for that decision from the running binary's digest. Returns `None` if the database is
-    /// down, or has no API with which to count its records.
+    /// Counts the database's records and gathers the other facts for a decision about a stop. `task`
+    /// builds the request for that decision from the running binary's digest. Returns `None` if the
+    /// database is down, or has no API with which to count its records. If the database does not respond,
+    /// the stored state tells whether it has that API.
     async fn observe_stop(
         &mut self,
         task: impl FnOnce(Digest) -> DataTask,
@@ -132,8 +136,8 @@ impl<H: DataHost> Step<'_, H> {
         }
         let task = task(binary);
         let mut facts = self.observe(&task, process, Sampling::Once).await?;
-        // The stop is only being checked. With this stage, `export_memory` writes nothing, and only finds
-        // out what an export would lack.
+        // The database is not being stopped yet. In `Stage::Rehearsal`, `export_memory` writes nothing,
+        // and only finds out what an export would lack.
         facts.stage = Stage::Rehearsal;
         let (_, facts) = self.export_memory(facts).await?;
         Ok(Some(facts))
@@ -173,14 +177,16 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
         // export.
         Err(DataError::NotCountable) if !memory.is_in_use() => {}
         Err(why) => {
-            // Record the state of this process's secrets, so that `catch_up` reports their loss after the
-            // stop. If an earlier export has secrets, keep the state that was recorded with it. A newer
-            // state would hide that the secrets have changed since that export.
+            // The export failed. `follow` records the running process and when it last wrote a secret, so
+            // that `catch_up` can report the lost secrets after the stop. Skip that if an earlier export
+            // has secrets. The time recorded with that export must stay, because a later write time shows
+            // that the export is outdated.
             if carry.export().secrets == 0 {
                 carry.follow(memory, None);
             }
-            // A database with a data directory shows its secrets in its files. If they show none, only
-            // the settings are at risk.
+            // The vault's file shows whether this process has stored secrets. If it has not, only the
+            // shield's settings are at risk. A database without a data directory has no such file, so
+            // assume that it has secrets.
             notes.push(if memory.is_in_use() || storage != Storage::Directory {
                 RebootNote::NotExported(why)
             } else {
@@ -202,7 +208,7 @@ impl RebootNote {
         }
     }
 
-    /// Returns what this note means for the drain's summary.
+    /// Returns whether the drain's summary should present this note as data kept or as data at risk.
     pub const fn outlook(&self) -> Outlook {
         match self {
             Self::Exported(_) => Outlook::RebootKeepsData,
