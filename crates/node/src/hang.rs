@@ -1,23 +1,23 @@
 //! Decides when an Aegis server counts as hung, and when the host kills a hung server that ignores its
 //! stop signal.
 //!
-//! Aegis saves its data when it stops, and a kill in the middle of that save truncates files. A
-//! database therefore normally gets the whole stop timeout, and is never killed. But a server that was
-//! already unresponsive before the signal may never begin to save. Waiting for it would keep the node
-//! down for longer than a restart by hand.
+//! Aegis saves its data when it stops, and a kill in the middle of that save truncates files. The host
+//! therefore never kills a server that was responsive until the signal. But a server that was already
+//! unresponsive may never begin to save. Waiting for it would keep the node down for longer than a restart
+//! by hand, in which the process manager kills the server after a timeout.
 
 use aegis_updates_model::base::duration::Millis;
 
 use crate::host_machine::{HealthProbe, Process};
 
-/// The shortest wait before a kill. It must outlast the up to 14 s for which a large server is
-/// unresponsive while it saves.
+/// The shortest wait before a kill. A large server can be unresponsive for up to 14 s while it saves, and
+/// the wait must be longer than that.
 const WAIT_MIN: Millis = Millis::seconds(30);
 /// The wait is at least this multiple of the longest save that a rehearsal has timed. A rehearsal saves
 /// a copy of the data, and the real save may have more data and a busier disk.
 const SAVE_FACTOR: u64 = 3;
-/// How long after the stop signal even a server that keeps writing is killed, unless the plan's stop
-/// timeout is longer.
+/// Each write to the data files postpones the kill. This long after the stop signal, writes no longer do
+/// so. If the plan's stop timeout is longer, that timeout applies instead.
 const WRITING_MAX: Millis = Millis::seconds(300);
 
 /// A period in which every health probe has found the same process, and has got no response.
@@ -86,18 +86,19 @@ pub enum LastWrite {
 }
 
 impl KillTerms {
-    /// Returns how long to wait before a kill, counted both from the stop signal and from the server's
-    /// last write. The wait is never shorter than in a restart by hand. If that time is unknown,
-    /// `WRITING_MAX` stands in for it.
+    /// Returns the *wait*: the time that must pass before a kill, both since the stop signal and since the
+    /// server's last write. It is never shorter than `manager_timeout`, so the host kills no sooner than a
+    /// restart by hand would. If `manager_timeout` is unknown, `WRITING_MAX` stands in for it.
     pub fn wait(&self) -> Millis {
         let manager_timeout = self.manager_timeout.unwrap_or(WRITING_MAX);
         let slow_save = self.longest_save.0.saturating_mul(SAVE_FACTOR);
         Millis(manager_timeout.0.max(WAIT_MIN.0).max(slow_save))
     }
 
-    /// Returns how long the stop may take. A stop timeout that is shorter than the wait would fail the
-    /// stop before the kill, and leave the node down. A manager that waits for longer than
-    /// `WRITING_MAX` does not lengthen the stop.
+    /// Returns how long the stop may take before it fails. If the plan's stop timeout is shorter than the
+    /// wait, the stop would fail before the kill and leave the node down, so the limit is raised to the
+    /// wait. A wait above `WRITING_MAX` is too long for that: the plan's stop timeout then applies
+    /// unchanged.
     pub fn stop_limit(&self) -> Millis {
         match self.wait() {
             wait if wait.0 <= WRITING_MAX.0 => Millis(wait.0.max(self.stop_timeout.0)),

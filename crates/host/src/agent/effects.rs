@@ -51,13 +51,14 @@ pub trait HostEffects: Send + Sync + 'static {
     ) -> BoxFuture<'a, Sample>;
 
     /// Reads how many SQL statements the database has run and how many have failed, which shows whether a
-    /// new release fails more of them. A first login for this purpose is made only if `may_log_in` is
-    /// set, because Aegis blocks an address after failed logins.
+    /// new release fails more of them. The read may need a login, and Aegis blocks an address after failed
+    /// logins. A daemon without a login session therefore logs in only if `may_log_in` is set.
     fn statements(&self, _may_log_in: bool) -> BoxFuture<'_, Result<Counters, Unread>> {
         Box::pin(async { Err(Unread::Unsupported) })
     }
 
-    /// Asks the database again to drain, because some databases end a drain automatically.
+    /// Repeats the request that tells the database to send its traffic elsewhere. Called while the node is
+    /// drained, because some databases forget that request after a while.
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>>;
 
     /// Restarts the process manager if it has died, and returns a description of the repair, or
@@ -67,28 +68,29 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// Prepares the database's service (its entry in the process manager) and the listener for the
-    /// restart, while the node still serves. The drain repeats this preparation, so only a failure at
-    /// that point is reported.
+    /// Prepares for a restart while the node still serves. It readies the database's entry in the process
+    /// manager, and the *listener*, the process that makes clients wait while the database is down. The
+    /// drain repeats this preparation, so an error here is not reported unless it recurs in the drain.
     fn before_drain(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns which of the usual waits for the load balancer this host can skip. Those waits keep
-    /// requests from failing, so some are needless if `before_drain` has found that the listener will
-    /// make clients wait through the restart.
+    /// Returns the waits that this host can skip. An update normally waits for load balancers and clients
+    /// to react to a drain, so that no request fails. Some of those waits are needless if `before_drain`
+    /// has found that the listener will make clients wait through the restart.
     fn needless_waits(&self) -> &'static [BalancerWait] {
         &[]
     }
 
-    /// After this node's update or rollback, waits until a shared binary has been replaced, if that is
-    /// due. A *shared binary* is one file from which several nodes on this machine were started.
+    /// Runs after this node's update or rollback. If a shared binary is now due to be replaced, waits until
+    /// that is done or has failed. A *shared binary* is one file from which several nodes on this machine
+    /// were started. It should hold the highest version that any of them runs.
     fn after_update(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Keeps a shared binary on the highest version that its nodes run, and removes what a finished plan
-    /// has added to the process manager's configuration. Called every second.
+    /// Replaces a shared binary if that is due, and removes what a finished plan has added to the process
+    /// manager's configuration. Called every second.
     fn maintain_service(&self) -> BoxFuture<'_, Result<(), DataError>> {
         Box::pin(async { Ok(()) })
     }

@@ -68,8 +68,8 @@ impl Check {
         }
     }
 
-    /// Returns why a check that has no `config_error` can still never pass on this host, such as a
-    /// missing program or an unreadable file. Reads files, so it may block.
+    /// Returns why the check can never pass on this host, for example because a program is missing or a
+    /// file is unreadable. Call it only for a check without a `config_error`. Reads files, so it may block.
     pub fn host_error(&self) -> Option<String> {
         let Some(server) = &self.prometheus else {
             return program_error(&self.command).map(|why| format!("command: {why}"));
@@ -146,6 +146,7 @@ impl Check {
             format!(" ({series})")
         };
         match (self.most, self.least) {
+            // NaN, the result of a query such as 0 / 0, is neither inside nor outside the bounds.
             _ if value.is_nan() => Err(CheckFailure::Unknown(format!("the result is NaN{series}"))),
             (Some(most), _) if *value > most => Err(CheckFailure::Failed(format!(
                 "{value}{series} is above the maximum of {most}"

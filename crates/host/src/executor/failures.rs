@@ -11,7 +11,8 @@ use aegis_updates_node::host_machine::{Failure, FailureKind};
 /// Converts an error in downloading, checking or installing a binary.
 pub(crate) fn binary_failure(error: BinaryError) -> Failure {
     let kind = match error.class() {
-        // The leader's permit for the swap is a short lease, and it ran out before the swap.
+        // The host may replace the binary only while the leader's permit is valid, and the permit expired
+        // first.
         _ if matches!(error, BinaryError::PermitExpired) => FailureKind::LeaseExpired,
         Class::DiskFull => FailureKind::DiskFull,
         _ if error.is_worth_a_retry() => FailureKind::Transient,
@@ -39,6 +40,7 @@ pub(crate) fn process_failure(error: ManagerError) -> Failure {
     let kind = match &error {
         _ if error.class() == Class::DiskFull => FailureKind::DiskFull,
         ManagerError::StillStopping { .. } => FailureKind::TimedOut,
+        // A retry would not help: the host refuses to start the database, or another program has its port.
         ManagerError::NotAllowed { .. } | ManagerError::ForeignDatabase { .. } => {
             FailureKind::Permanent
         }

@@ -31,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Name prefixes of the directory entries that the server never writes, such as the copies of its data.
 const FOREIGN_PREFIXES: [&str; 2] = [".aegis-updates", "lost+found"];
 
-/// The stop of a hung process. It is stored, so that a restarted daemon does not begin the wait again.
+/// Records that the host has asked a hung process to stop. It is stored, so that a restarted daemon
+/// continues the countdown to the kill instead of beginning it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct HungStop {
     process: ProcessIdentity,
@@ -41,8 +42,9 @@ struct HungStop {
     began_ms: u64,
 }
 
-/// The file that stores the latest `HungStop`. A failure to write it is only logged, because a full
-/// disk must not keep a node down, and a missing record only prolongs the wait.
+/// The file that stores the latest `HungStop`. A failure to write it is only logged, because a full disk
+/// must not keep a node down. Without the file, a restarted daemon merely waits for the ordinary stop
+/// timeout.
 struct Record(PathBuf);
 
 impl Record {
@@ -89,9 +91,10 @@ pub(super) struct Killed {
 }
 
 impl Executor {
-    /// Returns a watch if the database is hung, or else `None`. Call this just before requesting the
-    /// stop.
+    /// Returns a watch if the database is hung, or else `None`. Call this just before requesting the stop.
+    /// For a new stop, it also stores the `HungStop`, or removes an outdated one.
     pub(super) async fn watch_if_hung(&self, stop_timeout: Millis) -> Option<HangWatch> {
+        // The protector tracks the unanswered health probes, so a host without one detects no hang.
         let protector = self.protector.as_ref()?;
         let intent = self.latest.borrow().work().map(|it| it.intent.clone());
         let deadlines = intent.as_ref().map(|it| it.deadlines.clone());
@@ -142,8 +145,8 @@ impl Executor {
 }
 
 impl HangWatch {
-    /// Returns how long the stop may take. A health probe precedes the kill and can delay it, so the limit
-    /// includes time for that.
+    /// Returns how long the stop may take. `kill_when_due` probes the database before it kills, and a probe
+    /// of a hung server lasts until `health_timeout`. The limit therefore includes time for two probes.
     pub(super) fn stop_limit(&self) -> Duration {
         let probe_delay = self.health_timeout.as_duration().saturating_mul(2);
         self.terms
@@ -152,7 +155,8 @@ impl HangWatch {
             .saturating_add(probe_delay)
     }
 
-    /// Kills the process when that is due. Returns `None` if it exits or responds first.
+    /// Probes the process repeatedly, and kills it when that is due. Returns `None` if the process exits
+    /// first, if it responds (which also removes the stored `HungStop`), or if the kill fails.
     pub(super) async fn kill_when_due(&self, adapter: &Adapter) -> Option<Killed> {
         let process = self.stop.process;
         while process.is_running() {
@@ -184,7 +188,8 @@ impl HangWatch {
         self.terms.is_kill_due(since_stop, last_write)
     }
 
-    /// Removes the record, unless the process has outlasted this attempt to stop it.
+    /// Removes the stored `HungStop` if the process has exited. Otherwise the next attempt to stop it needs
+    /// that record.
     pub(super) async fn finish(self) {
         if !self.stop.process.is_running() {
             self.record.remove().await;
@@ -204,7 +209,8 @@ fn kill(process: ProcessIdentity, since_stop: Millis) -> Option<Killed> {
     Some(killed)
 }
 
-/// Whether the node is being rolled back because it is unhealthy. Any silence then counts as a hang.
+/// Whether the node is being rolled back because it is unhealthy. The database has then already failed, so
+/// even a single probe without a response counts as a hang.
 const fn is_rollback_for_health(goal: &Goal) -> bool {
     matches!(
         goal,
@@ -223,12 +229,14 @@ fn to_millis(duration: Duration) -> Millis {
 fn last_write(data_dir: &Path) -> LastWrite {
     match newest_change_unix_ms(data_dir) {
         Ok(Some(changed_ms)) => LastWrite::Ago(Millis(unix_ms().saturating_sub(changed_ms))),
-        // The daemon's sandbox can show an empty directory in place of the real one.
+        // An empty directory does not prove that nothing is being saved, because the daemon's sandbox can
+        // show one in place of the real directory.
         Ok(None) | Err(_) => LastWrite::Unknown,
     }
 }
 
-/// Returns when an entry below `data_dir` was last modified, or `None` if it has none. Blocking.
+/// Returns when an entry below `data_dir` was last modified, or `None` if it has none. Fails if it finds a
+/// symbolic link. Blocking.
 fn newest_change_unix_ms(data_dir: &Path) -> io::Result<Option<u64>> {
     let mut newest = None;
     let mut directories = vec![data_dir.to_owned()];
@@ -240,7 +248,9 @@ fn newest_change_unix_ms(data_dir: &Path) -> io::Result<Option<u64>> {
                 continue;
             }
             let metadata = entry.metadata()?;
-            // Only the database's user may follow a link, and it can lead to the files being saved.
+            // The server may be saving to the link's target, but the daemon runs as root and must not
+            // follow a link that the database's user controls. The time of the last write is therefore
+            // unknown.
             if metadata.is_symlink() {
                 return Err(ErrorKind::InvalidInput.into());
             }

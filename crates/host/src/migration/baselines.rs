@@ -1,10 +1,9 @@
-//! Converts a `state.json` that aegis-updates 0.1.0 wrote to the current `Records`, when the daemon
-//! starts.
+//! Converts a `state.json` that aegis-updates 0.1.0 wrote to the current format, when the daemon starts.
 //!
-//! The file holds the state of the data checks, which compare the database's record counts before and
-//! after a restart. Version 0.1.0 stored *baselines*: a database binary, its settings and its counts.
-//! The conversion passes them to the methods of `Records`, so that a restart in progress is still
-//! verified.
+//! The file holds the state of the data checks, which compare the database's record counts before and after
+//! a restart. Version 0.1.0 stored *baselines*: a database binary, its settings and its counts. Today the
+//! type `Records` holds that state. The conversion enters each baseline into it, and also any restart in
+//! progress, so that the data is still checked after that restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,9 +48,9 @@ struct Baseline {
 struct Restart {
     task: DataTask,
     baseline: Baseline,
-    /// The models that a rollback restores.
+    /// The models whose files this restart, if it is a rollback, restores from a copy.
     restore: Option<BTreeSet<String>>,
-    /// The files were prepared for the task's target binary.
+    /// The data files were made ready for the task's *target*, the binary that the restart is to start.
     files_done: bool,
     /// A binary was started, and its data is not verified yet.
     is_started: bool,
@@ -86,10 +85,12 @@ impl Restart {
     /// Records this restart in `records`. `last_binary` is the binary of `Baselines::last_known`.
     fn add_to(self, records: &mut Records, last_binary: Option<Digest>) -> Result<(), WrongState> {
         // The *origin* is the last verified state of the data, with which the restarted database is
-        // compared. Version 0.1.0 did not shut clients out during a restart, so they may have written
-        // since the count and since any copy. The origin therefore has no copy, and its count has no
-        // *fence* (the proof that clients were shut out). A model that a rollback restores returns to
-        // older data, so its count is dropped.
+        // compared. Version 0.1.0 did not shut clients out during a restart, so they may have written since
+        // the count and since any copy. The origin therefore names no copy to restore, and its reading is
+        // paired with `None` in place of the proof that clients were shut out.
+        //
+        // The reading omits the models that a rollback restores. They return to older data, so a lower
+        // count would wrongly look like a loss.
         let restored = self.restore.unwrap_or_default();
         let reading = self.baseline.reading();
         let origin = Origin {
@@ -100,8 +101,9 @@ impl Restart {
         };
         let accepted = self.task.policy.accept_loss.clone();
         records.begin_attempt(&self.task, origin, true, accepted);
-        // The binary that was started is the task's target if the files were prepared for it. Otherwise
-        // it is the last known binary.
+        // If the restart has already started a binary, record that its data still needs the check. That
+        // binary is the target if the files were made ready for the target, and otherwise the last known
+        // binary.
         let started = self.files_done.then_some(self.task.target).or(last_binary);
         match started.filter(|_| self.is_started) {
             Some(binary) => records.record_unverified(binary, Vec::new()),

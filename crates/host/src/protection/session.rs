@@ -14,17 +14,20 @@
 //! - A database *has its own log* if it replicates through a log, as etcd does, and reports when it has
 //!   caught up. Its files are never restored.
 //!
-//! | Operation | Changes | Safeguard |
-//! |---|---|---|
-//! | `store`, `observe_process` | The state file | Other tasks see only what is on disk |
-//! | `save`, `convert` | Add a copy | The live files are only read |
-//! | `trial` | A scratch copy | The binaries run in a sandbox |
-//! | `restore` | The live files | The start lock is taken first |
-//! | `delete` | Removes a copy | The data procedure names the copy |
+//! The main methods that change files are:
 //!
-//! `restore` and `delete` destroy files, and do exactly what they are asked. The data procedure
-//! calls `restore` only while the database is stopped, after it has saved the files or found that a
-//! copy covers them.
+//! | Method | What it writes | Safeguard |
+//! |---|---|---|
+//! | `store`, `observe_process` | The state file | Other tasks see a change only once it is on disk |
+//! | `save`, `convert` | A new copy | The live files are only read |
+//! | `export`, `delete_export` | The file of exported secrets | The secrets are encrypted |
+//! | `trial` | A scratch copy | The binaries run in a sandbox |
+//! | `restore` | The live files | The database is first kept from starting |
+//! | `delete` | Removes a copy | Only the data procedure chooses the copy |
+//!
+//! `restore` and `delete` destroy files, and do not check whether that is safe. The data procedure calls
+//! `restore` only while the database is stopped, and only once a copy holds the live files that the restore
+//! will overwrite.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -69,23 +72,24 @@ pub(super) struct Session<'a> {
     pub(super) state: StateGuard<'a>,
     /// This step is a rehearsal. The node still serves, so helper jobs run at background priority.
     pub(super) is_rehearsal: bool,
-    /// Trials run at background priority, although this is no rehearsal.
+    /// This step is a background check outside a rehearsal, so its trials run at background priority too.
     pub(super) is_background: bool,
-    /// This step verifies the data after a start.
+    /// This step is the *comparison*: the check after a start that the database still has its records.
     pub(super) is_comparison: bool,
-    /// If set, a count gives up early when the database hangs. The session would otherwise keep the
-    /// state file's lock, which the rollback of that database needs.
+    /// If set, a count gives up early when the database hangs. Background checks set it, because a count
+    /// that waits would keep the state file's lock, and so delay the rollback of the hung database.
     pub(super) is_impatient: bool,
-    /// The verification of the data can begin before the last health probe. It may then list the files,
-    /// but counts no record before this time. See `Work::comparison_lead`.
+    /// The comparison can begin early, while the restarted database is still being probed for health. It
+    /// then only lists the data files, and counts no record before this time. See `Work::comparison_lead`.
     pub(super) count_not_before: Option<Instant>,
     /// The results and durations of this step's counts and trials.
     pub(super) observations: Observations,
 }
 
 impl<'a> Session<'a> {
-    /// Waits for the running step to end, and then takes over any secrets that were exported at a
-    /// shutdown.
+    /// Waits for the running step to end, and begins a session. If systemd has stopped the database outside
+    /// a plan, the secrets were exported to a separate file, and this method also moves them into the
+    /// daemon's state.
     pub(crate) async fn begin(protector: &'a Protector) -> Result<Self, DataError> {
         Self::adopting(protector, protector.state_file.lock().await?).await
     }
@@ -173,7 +177,8 @@ impl DataHost for Session<'_> {
     }
 
     async fn is_countable(&mut self) -> Option<bool> {
-        // The database has just failed to respond to a count, so do not wait for another timeout.
+        // The latest count got no response and the database is still unresponsive, so return "unknown"
+        // instead of waiting for another timeout.
         if self.protector.silence.ignores_counts() {
             return None;
         }
@@ -195,9 +200,10 @@ impl DataHost for Session<'_> {
         if let Ok(memory) = memory_in(&location.path, run) {
             return Ok(memory);
         }
-        // The daemon's sandbox hides the directory, so the helper must inspect the vault's file. The
-        // time at which the vault was emptied counts only if this daemon was running then
-        // (`is_witnessed`), because any process may have written an older file.
+        // The daemon's sandbox hides the directory, so the helper must inspect the vault's file. Aegis
+        // rewrites that file at each change of a secret. If the file was emptied before this daemon started
+        // (`is_witnessed` is false), the daemon cannot tell which database process emptied it, and ignores
+        // that time.
         let survey = self.survey().await?.unwrap_or_default();
         Ok(MemoryState {
             run,
@@ -220,8 +226,9 @@ impl DataHost for Session<'_> {
 
     fn has_crashed(&self) -> Option<bool> {
         let exit = *self.protector.last_exit.locked();
-        // The recorded exit is relevant only if the process that followed it is the one that runs now.
-        // Otherwise the ledger is behind, and the result is unknown.
+        // `exit` is the last exit of the database that the host's ledger records, and `successor` is the
+        // process that ran next. If that is not the process that runs now, the ledger has yet to record a
+        // later exit, so the result is unknown.
         let is_current = exit.successor.map(|it| it.pid) == self.state.running().map(|it| it.pid);
         is_current.then(|| exit.may_be_crash(self.state.was_daemon_stopped))
     }
@@ -251,9 +258,10 @@ impl DataHost for Session<'_> {
     }
 
     async fn moves_clients(&mut self) -> bool {
-        // A drain moves clients to another node, and that matters, only if all of these hold:
-        // - A load balancer polls the HAProxy agent check. Requests for `/ready` may come from a
-        //   monitor, and a drain hook may do anything, so neither proves that there is a balancer.
+        // Returns whether a drain would send clients to another node and leave their writes stranded
+        // there. That is known only if all of these hold:
+        // - A load balancer polls this daemon's HAProxy agent check. Requests for `/ready` may come from
+        //   a monitor, and an operator's drain hook may do anything, so neither proves a balancer.
         // - The node is not failing. The clients of a failing node have already moved.
         // - What the clients write on the other node would not be replicated back.
         !self.site.readiness.agent_check_clients().is_empty()
@@ -262,9 +270,9 @@ impl DataHost for Session<'_> {
     }
 
     async fn check_write_store(&mut self) -> Result<(), DataError> {
-        // The listener is the helper process that stores the writes that peers replicate while the
-        // database is down. `watch_for_outages` returns its settings if peers replicate to this node,
-        // and only then is it tested.
+        // The *listener* is the process that stores the writes that peers replicate while the database is
+        // down. `watch_for_outages` returns `Some` if peers replicate to this node. Only then is a listener
+        // needed, and `ProbeListener` tests whether this host can run one.
         let standby = &self.protector.standby;
         match standby.watch_for_outages(&mut self.state).await? {
             Some(_) => self.site.helper.run(Job::ProbeListener).await,
@@ -306,6 +314,7 @@ impl DataHost for Session<'_> {
             model = conversion.model,
             "converting data for the previous binary"
         );
+        // This call adds a copy, so clear the cached fact that there are none (see `copies`).
         self.protector.copy_upkeep.record_empty(None);
         // The data to convert comes from the live database, unless a trial is given as its source.
         let Some(trial) = source else {
@@ -322,8 +331,8 @@ impl DataHost for Session<'_> {
         let mut outcome = self
             .run_trial(task, trial, Some(conversion.clone()))
             .await?;
-        // The database wrote this model's files while the trial copied them, so the result is
-        // unreliable.
+        // The live database wrote this model's files while they were being copied for the trial. The
+        // scratch copy may be inconsistent (*torn*), so the result is unreliable.
         if let Some(model) = outcome.torn.take(&conversion.model) {
             return Err(DataError::Torn { model });
         }
@@ -357,6 +366,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), DataError> {
+        // This call adds a copy, so clear the cached fact that there are none (see `copies`).
         self.protector.copy_upkeep.record_empty(None);
         let (id, binary) = (id.clone(), Some(binary));
         step_span("copy", self.file_job(FileJob::Save { id, kind, binary })).await
@@ -399,8 +409,8 @@ impl DataHost for Session<'_> {
         copy: &CopyId,
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), DataError> {
-        // The start lock keeps a process manager from starting the database on half-restored files.
-        // It stays until this host next starts a binary.
+        // The start lock removes the binary's execute permission, which keeps a process manager from
+        // starting the database on half-restored files. It stays until this host next starts a binary.
         let install = self.site.install.clone();
         run_blocking(move || start_lock::lock(&install)).await?;
         let (copy, models) = (copy.clone(), models.cloned());

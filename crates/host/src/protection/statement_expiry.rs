@@ -5,8 +5,9 @@
 //! database. A statement is *undelivered* if it could not be replayed afterwards. Its file is kept for
 //! seven days (`COPY_KEPT_MS`, which also applies to copies), so that an operator can apply it by hand.
 //!
-//! All statements share one age, which returns to zero whenever one is added or removed. The age is
-//! a sum of elapsed intervals and not a date, so a jump of the clock deletes nothing.
+//! All statements share one age, which returns to zero whenever one is added or removed. They therefore
+//! expire together, seven days after the last such change. The age is a sum of elapsed intervals and not a
+//! date, so a jump of the clock deletes nothing.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,6 +17,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::COPY_KEPT_MS;
 use serde::{Deserialize, Serialize};
 
+/// How long the set of undelivered statements has been unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StatementAge {
     /// A hash of the files' paths, which shows whether the set of files has changed.

@@ -1,16 +1,17 @@
 //! Rolls a failed node back when its database process next exits.
 //!
-//! The data checks refuse an automatic rollback if stopping the process would lose data that it holds
-//! only in memory. The host never stops such a process. But once it has exited, that data is gone
-//! anyway, and the rollback can proceed.
+//! After a failed update, the plan rolls the node back automatically. The data checks refuse that rollback
+//! if stopping the database would lose data that it holds only in memory, and the failed release keeps
+//! running. But once the process has exited, for example in a crash, that data is gone anyway, and the
+//! rollback can proceed.
 //!
 //! The *failed release* is the binary that runs, and the *target* is the binary to roll back to.
 //!
 //! A process manager restarts a database faster than a probe notices the exit. Clients would then fill the
 //! new process's memory, and the rollback would be refused again. The host therefore takes the *start lock*
-//! while the process still runs: it removes the installed binary's execute permission. A daemon that exits
-//! releases the lock, so that the database cannot stay down unattended. The next daemon takes the lock
-//! again.
+//! while the process still runs: it removes the installed binary's execute permission. When the daemon
+//! itself shuts down, it releases the lock, because nothing could otherwise start the database after a
+//! crash. The next daemon takes the lock again.
 //!
 //! ```text
 //! Locking -> Locked -- exit, restore the target --> Verifying -- it responds --> done
@@ -34,7 +35,8 @@ use super::ledger::{EffectOwner, IsolatedRecovery, Ledger};
 use super::memory::Host;
 use super::{data_checks, restore, revert, swap};
 
-/// How often the rollback is tried after one exit, if its data checks cannot run.
+/// The most restores that are begun after one exit. A restore is repeated only if its data checks could not
+/// run.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// A refused rollback that waits for the process to exit.
@@ -52,10 +54,10 @@ enum Stage {
     /// The host is taking the start lock.
     Locking,
     /// The host waits for the exit, and then restores the target. `attempts` counts the restores begun.
-    /// Ends when the target is started, the attempts have failed, or another plan takes over.
+    /// Ends when the target is started, the attempts have failed, or the rollback is superseded.
     Locked { attempts: u32 },
-    /// The target was started at `since_ms`. Ends when it responds, the verify timeout has passed, or
-    /// another plan takes over.
+    /// The target was started at `since_ms`. Ends when the target responds, the plan's timeout for
+    /// verifying a start has passed, or another plan takes over.
     Verifying { since_ms: u64 },
     /// The target was installed and never responded, so the host restores the failed release. Ends when
     /// that restore has succeeded or failed.
@@ -73,8 +75,9 @@ impl Ledger {
             .is_some_and(|it| matches!(it.stage, Stage::Locking | Stage::Locked { .. }))
     }
 
-    /// Whether this rollback is the only reason for the start lock, because no plan or restore is changing
-    /// the binary. The installed binary then matches the data, so a daemon that exits may release the lock.
+    /// Whether this pending rollback is the only reason for the start lock. A plan or a restore also takes
+    /// the lock while it changes the binary, because the data files may not suit that binary yet. If
+    /// neither is doing so, a daemon that shuts down may safely release the lock.
     pub fn locks_only_for_exit(&self) -> bool {
         let is_changing = self.binaries.swapped || self.is_committed() || self.is_restoring();
         self.rollback_at_exit.is_some() && !is_changing
@@ -108,6 +111,8 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed?;
+    // In this order: undo a rollback whose target has failed, wait for a target that is still starting, end
+    // if the binary was replaced, and give up if the rollback is superseded.
     if must_reinstall(context, &probe, pending) {
         return is_retry_due(context).then(|| reinstall(context, &probe, pending.failed));
     }
@@ -137,8 +142,9 @@ fn drive_stage(
                 has_exited && !context.ledger.has_unfinished_work() && is_retry_due(context);
             may_begin.then(|| attempt(context, probe, pending.target, attempts))
         }
-        // The restore is over, so the pending rollback ends. No unlocking is needed: the restore's start
-        // has released the lock, unless the data files are not ready for a start.
+        // The checks in `drive` found nothing left to wait for or to undo, so the pending rollback ends. It
+        // does not release the start lock. The restore has done that to start its binary, or has kept the
+        // lock on purpose because the data files are not ready for a start.
         Stage::Verifying { .. } | Stage::Reinstalling => {
             context.ledger.rollback_at_exit = None;
             None
@@ -155,8 +161,8 @@ fn drive_stage(
 
 /// Ends the pending rollback, because the failed release is no longer installed.
 fn end_after_replacement(context: &mut StepContext, installed: Digest) -> Option<Flow> {
-    // If an operator has overwritten the binary in place, the file still lacks its execute permission, so
-    // the host must release the lock.
+    // `external` is a binary that was installed outside aegis-updates. If an operator has overwritten the
+    // locked file in place, the file still lacks its execute permission, so the host must release the lock.
     if context.ledger.binaries.external == Some(installed) {
         return Some(enter(context, Stage::Unlocking));
     }
@@ -204,12 +210,14 @@ fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackA
             let has_timed_out = waited_ms >= revert::deadlines(context).verify.0;
             has_timed_out && !probe.manager.stopped_by_operator && !is_superseded(context)
         }
-        // The reinstall was postponed, because its data checks could not run. Begin it again.
+        // A restore whose data checks could not run clears `recovery`, the record of its progress. The
+        // reinstall must then begin again.
         Stage::Reinstalling => ledger.recovery.is_none(),
         Stage::Locking | Stage::Resuming | Stage::Unlocking => false,
     };
-    // If the update made a `--back-up-data` copy, the rollback has replaced the whole data directory with
-    // it. The host never undoes that, so it does not reinstall the failed release.
+    // With `--back-up-data`, the update copies the whole data directory (`data_copy`), and the rollback
+    // replaces the directory with that copy. The host never undoes such a replacement, so it then does not
+    // reinstall the failed release.
     let is_reversible = ledger.data_copy.is_none();
     has_target_failed
         && is_target_unresponsive(probe, pending)
@@ -235,8 +243,9 @@ fn is_superseded(context: &StepContext) -> bool {
     let applied = context.memory.applied.as_ref();
     let has_other_work = context.work().is_some_and(|work| {
         let Intent { goal, restart, .. } = &work.intent;
-        // The staging step of a rollback has no URL, because it uses a saved binary. The staging step of a
-        // restart plan has no URL either, so `restart` tells them apart.
+        // A rollback begins by staging its binary, and that step must not count as other work. It has no
+        // URL, because it uses a saved binary. A plan that only restarts the node stages without a URL too,
+        // but sets `restart`.
         let stages_rollback = matches!(goal, Goal::Stage { url: None, .. }) && !restart;
         !(work.is_rollback() || stages_rollback || *goal == Goal::Revert)
     });
@@ -278,7 +287,8 @@ pub(super) fn record_result(
         // The data checks have refused, only to protect data that the running process holds in memory.
         (_, Err(failure)) if failure.ends_with_process => return schedule(context),
         (Effect::SetStartLock { is_locked: true }, Ok(_)) => Stage::Locked { attempts: 0 },
-        // The lock may have taken effect despite the error, so give up through the stages that release it.
+        // The lock may have taken effect despite the error. Give up through `Resuming`, which leads to
+        // `Unlocking`.
         (Effect::SetStartLock { is_locked: true }, Err(_)) => Stage::Resuming,
         (Effect::SetStartLock { is_locked: false }, Ok(_)) => {
             context.ledger.rollback_at_exit = None;
@@ -302,21 +312,21 @@ pub(super) fn record_result(
 /// Whether the running restore is an attempt of this rollback, and does not replace the data directory with
 /// a `--back-up-data` copy. Only such an attempt enters `Verifying`, from which it can be undone.
 ///
-/// This must be decided when the target starts, because the ledger forgets the copy once the target runs.
+/// This must be decided when the target starts, because `data_copy` is cleared once the target runs.
 fn is_reversible_attempt(context: &StepContext) -> bool {
     let ledger = &context.ledger;
     let is_attempt = matches!(stage(context), Some(Stage::Locked { attempts: 1.. }));
     is_attempt && ledger.is_restoring() && ledger.data_copy.is_none()
 }
 
-/// Schedules the rollback that was just refused to run at the process's exit, if it was automatic and the
-/// node is unhealthy or has crashed.
+/// Schedules the rollback that was just refused to run at the process's exit. It does so only if the
+/// rollback was automatic, and the node is unhealthy or has crashed.
 fn schedule(context: &mut StepContext) {
     let Some((work, probe)) = context.work().zip(context.memory.probe.as_ref()) else {
         return;
     };
-    // `must_keep_writes` marks an automatic rollback. If an operator's rollback is refused, the operator
-    // can repeat it and accept the loss.
+    // `must_keep_writes` marks an automatic rollback. A rollback that an operator has requested is not
+    // scheduled, because the operator can repeat the command and accept the loss.
     let Goal::Rollback {
         target,
         is_unhealthy,

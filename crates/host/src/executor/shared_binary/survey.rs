@@ -1,11 +1,14 @@
 //! Gathers the facts about a binary file that several nodes of this host share: its content, and
 //! what each of those nodes runs.
 //!
-//! Each daemon publishes a report (`Sharer`) in a file, and reads those of the others. The report
-//! includes the daemon's `History`, which is also stored durably. The history records the contents that
-//! the shared file has held, and the node's *settled* binary: the one that its data needs, normally the
-//! one that it last ran. The shared file should hold the *highest* binary, which is the settled binary
-//! with the newest version. This module only gathers the facts, and its caller replaces the file.
+//! Each node has its own daemon, which publishes a report (`Sharer`) in a file and reads those of the
+//! others. The report includes the daemon's `History`, which is also stored durably. The history records
+//! the contents that the shared file has held, and the node's *settled* binary: the one that the node has
+//! started and is staying on, with no update or rollback pending.
+//!
+//! The shared file should hold the *highest* binary, which is the settled binary with the newest version,
+//! because an older binary may not read a newer one's data. This module only gathers the facts, and its
+//! caller replaces the file.
 
 use std::path::{Path, PathBuf};
 
@@ -28,9 +31,10 @@ const HISTORY_FILE: &str = "shared-binary.json";
 pub(super) struct Survey {
     /// The digest of the shared file's content.
     pub file: Digest,
-    /// The nodes that use the file and belong to a cluster, including this one.
+    /// The *members*: the nodes that use the file and belong to a cluster, including this node.
     members: Vec<Neighbor>,
-    /// Their reports, in the same order. A daemon that does not respond has none.
+    /// The members' reports, in the same order. A report is `None` if its daemon is not running or has not
+    /// published recently.
     pub sharers: Vec<(NodeName, Option<Sharer>)>,
 }
 
@@ -59,9 +63,10 @@ impl Survey {
         Some((binary, self.members.get(index)?))
     }
 
-    /// Whether this `node`, whose report is `own`, must replace the shared file or report why it cannot.
-    /// That duty falls to the first member that has settled on the highest binary. It also falls to any
-    /// node that has settled on that binary and whose update is still in progress.
+    /// Whether this `node`, whose report is `own`, must write the highest binary to the shared file or
+    /// report why it cannot. That duty falls to the first member that has settled on the highest binary. It
+    /// also falls to any node that has settled on it and is still finishing its update, because that update
+    /// waits for the replacement.
     pub(super) fn is_responsible(&self, node: &NodeName, own: &Sharer) -> bool {
         let Some((binary, first)) = self.highest() else {
             return false;
@@ -70,11 +75,12 @@ impl Survey {
             || (own.updating_to.is_some() && own.history.settled.as_ref() == Some(binary))
     }
 
-    /// Finds a trustworthy copy of a binary among this node's downloads and saved previous binaries.
+    /// Finds a trustworthy copy of the binary `digest` among this node's downloads (`artifacts`) and saved
+    /// previous binaries (`backups`).
     ///
-    /// A previous binary may have been saved from a file that the database's user could change, and other
-    /// nodes must not run such a file. It is therefore trusted only if the shared file has held that
-    /// binary.
+    /// The copy will be written to the shared file, from which other nodes start. A backup may have been
+    /// saved from a file that the database's user could tamper with. A backup is therefore used only if the
+    /// shared file has held the same content before.
     pub(super) fn find_copy(&self, digest: Digest, paths: &HostPaths) -> Option<PathBuf> {
         let was_held = self.reports().any(|it| it.history.held.contains(&digest));
         let directories = [&paths.artifacts]
@@ -107,6 +113,8 @@ impl Executor {
         if state.stored.is_none() {
             let version = self.link.version_of(file);
             state.own.history = load_history(history_path.clone(), file, version).await?;
+            // `stored` is the history as last written. An empty one makes this call write the loaded
+            // history, unless that is empty too.
             state.stored = Some(History::default());
         }
         let mut own = self.next_report(&state.own, node, file, latest);
@@ -139,7 +147,7 @@ impl Executor {
         Ok(Some(survey))
     }
 
-    /// Returns this node's `previous` report, brought up to date.
+    /// Returns this node's `previous` report, brought up to date. `file` is the digest of the shared file.
     fn next_report(
         &self,
         previous: &Sharer,
@@ -152,8 +160,10 @@ impl Executor {
         own.updating_to = latest.updating_to();
         own.is_in_plan = self.link.active_plan().is_some_and(|plan| !plan.is_drain);
         own.access = self.process.shared_access().unwrap_or(own.access);
-        // The shared file may still hold this node's previous settled binary. Record that content before
-        // `settle` replaces the binary, or it would later look like one that an operator had put there.
+        // `follow` records the shared file's content only if a report names that binary. The file may still
+        // hold this node's previous settled binary, which `settle` is about to overwrite in the history. So
+        // call `follow` first, or the content would later look like a binary that an operator had put
+        // there.
         own.history
             .follow(file, false, &[(node.clone(), Some(previous.clone()))]);
         if let Some(digest) = latest.settled(since_boot_ms()) {
@@ -177,7 +187,8 @@ fn is_used_by_non_member(
 ) -> bool {
     let servers = servers(path, neighbors);
     let digest_of = |pid| digests.hash_file(&proc::open_executable(pid).ok()?).ok();
-    // A node that has left its cluster with this binary installed counts even while it is stopped.
+    // A node that has left its cluster with this binary installed will start from the shared file next, so
+    // it counts even while it is stopped.
     let has_left_on_file =
         |it: &Neighbor| !it.is_member && digests.hash_path(&it.install_path).ok() == Some(file);
     neighbors.iter().any(has_left_on_file)
@@ -195,8 +206,9 @@ async fn load_history(
 ) -> Result<History, DataError> {
     match run_blocking(move || json_file::read(&path)).await {
         Ok(Some(history)) => return Ok(history),
-        // An unreadable history may record a newer binary, so it is not replaced. This daemon then
-        // publishes no report, and no other daemon changes the file.
+        // An unreadable history may record that this node needs a newer binary, so do not start an empty
+        // one. The error keeps this daemon from publishing a report, and the other daemons do not replace
+        // the shared file while a report is missing.
         Err(error) => return Err(io_failure(error)),
         Ok(None) => {}
     }

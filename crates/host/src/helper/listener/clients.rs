@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{ListenerSettings, OWN_MARK, POLL_INTERVAL};
 
-/// How long a request may take to finish before it is cut. `settle` then waits as long again for the
-/// database to close the socket.
+/// How long a request may take to finish before it is cut. `Clients::settle` then waits up to the same time
+/// for the database to close the reset sockets.
 pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// How long a connection must be silent to count as idle. A shorter silence may be the pause before
 /// a request, or within a response.
@@ -33,8 +33,9 @@ const QUIET_MS: u32 = 300;
 /// Replaces `QUIET_MS` for a load balancer's connection. It is shorter, because the node is drained and
 /// the balancer sends no further request.
 const BALANCER_QUIET_MS: u32 = 100;
-/// How long a connection that is never idle must be silent after a response, before it is reset. A client
-/// that has sent nothing by then pauses between requests, so the reset is unlikely to cut one.
+/// A busy connection never stays silent for `QUIET_MS`, so it is reset once it has been silent for this
+/// long after a response. A client that has not sent its next request by then is evidently pausing between
+/// requests, so the reset is unlikely to cut one.
 const PAUSE_MS: u32 = 4;
 /// A connection that has received at most this many TCP segments may have done only its TLS handshake.
 /// Its first request is then about to follow, so the handshake must not count as a finished request.
@@ -43,8 +44,8 @@ const HANDSHAKE_SEGMENTS: u32 = 4;
 /// The clients' connections to the database, while one restart closes them.
 pub(crate) struct Clients<'a> {
     settings: &'a ListenerSettings,
-    /// The inodes of the sockets that were reset, or whose reset failed during a request. `settle` waits
-    /// until the database has closed them.
+    /// The inodes of the sockets that were reset, and of any socket that had a request running and could
+    /// not be reset. `settle` waits until the database has closed them.
     inodes: Vec<u64>,
     /// A reset was attempted while a request may have been running.
     has_cut_request: bool,
@@ -69,9 +70,10 @@ impl<'a> Clients<'a> {
         // The traffic of each connection when this loop first saw it.
         let mut first_seen = BTreeMap::new();
         loop {
-            // For the first `QUIET_MS`, also wait for TCP handshakes to complete, and for each client to
-            // pause after a response. Later, any response allows the reset, because a client that never
-            // pauses would otherwise delay the restart for all of `grace`.
+            // During the first `QUIET_MS`, this loop is cautious: it waits for connections that are still
+            // being opened (`SYN_RECV`), and requires a pause of `PAUSE_MS` after a response. Later it
+            // resets right after a response, because a client that never pauses would otherwise delay the
+            // restart for all of `grace`.
             let is_early = began.elapsed() < grace.min(Duration::from_millis(QUIET_MS.into()));
             let pause_ms = if is_early { PAUSE_MS } else { 0 };
             let mut is_waiting = is_early && !self.connections(StateFlags::SYN_RECV)?.is_empty();
@@ -105,8 +107,8 @@ impl<'a> Clients<'a> {
                         self.inodes.push(socket.inode());
                         return Err(error);
                     }
-                    // The reset of an idle connection may fail, because the database closes it when it
-                    // stops.
+                    // A failure to reset an idle connection is harmless, because the database closes such a
+                    // connection when it stops.
                     Err(_) => {}
                 }
             }
@@ -148,8 +150,9 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// Lists the database's connections in these TCP states. It omits the daemon's, which come from the
-    /// address `fence_source`, and the listener's own sockets, which have the socket mark `OWN_MARK`.
+    /// Lists the clients' connections to the database that are in these TCP states. It omits the daemon's
+    /// connections, which come from a reserved local address (`fence_source`) that the firewall rules let
+    /// through. It also omits the listener's own sockets, which have the socket mark `OWN_MARK`.
     fn connections(&self, states: StateFlags) -> io::Result<Vec<Socket>> {
         let mut sockets = block_in_place(|| tcp::sockets(states))?;
         sockets.retain(|socket| {
@@ -174,8 +177,9 @@ const fn is_quiet(traffic: Traffic, for_ms: u32) -> bool {
 /// Whether a connection has completed a request since the statistics `first` were read, and has then
 /// paused for `pause_ms`. The caller has checked that no request is in progress.
 const fn has_just_responded(first: Traffic, now: Traffic, pause_ms: u32) -> bool {
-    // If the order is unclear, a new request may just have arrived. Wait longer, so that the database has
-    // time to show CPU use for it.
+    // If the statistics do not show whether a request or a response came last, a new request may just have
+    // arrived. Require a longer pause, so that such a request has time to show in the database's CPU use,
+    // which the caller checks.
     let pause_ms = if now.is_ambiguous() {
         2 * PAUSE_MS
     } else {

@@ -1,10 +1,12 @@
 //! Controls the *fence*: the firewall rules that keep clients from the database during a planned
 //! restart, so that nothing writes while the data is copied and checked.
 //!
-//! The rules belong to the *listener*, a separate process that also stores the writes that peers
-//! replicate while the database is down. The daemon directs the listener through control files. `Site`
-//! holds this node's configuration and gives access to those files. The fence's `Terms` state whom the
-//! rules keep out, and can exempt a command of the process manager.
+//! The rules belong to the *listener*, a separate process that also stores the writes that peers replicate
+//! while the database is down. The daemon directs the listener through control files. `Site` holds this
+//! node's configuration and gives access to those files.
+//!
+//! The fence's `Terms` state whom the rules keep out. Normally that is all clients and peers, but the terms
+//! can exempt a stop command that systemd runs and that must connect to the database.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -40,11 +42,11 @@ const TERMS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns the firewall problem that would lock the daemon itself out of the database at `address`
 /// (`host:port`) during a fence. Returns `None` if there is no problem, or if the test is inconclusive.
 ///
-/// The fence lets the daemon through by its special source address, which the host's own firewall may
-/// block or translate. This function tests a connection from that address.
+/// During a fence, the daemon connects from a reserved local address, which the fence lets through. The
+/// host's own firewall may block or translate that address, so this function tests a connection from it.
 pub async fn find_obstacle(address: &str) -> Option<Obstacle> {
     let settings = local_settings(address, None).await.ok()?;
-    // The rules would not keep clients from this database, so they cannot lock the daemon out either.
+    // For this database the listener installs no rules against clients, so the daemon cannot be locked out.
     if !settings.refuses_clients {
         return None;
     }
@@ -57,8 +59,9 @@ pub struct FenceControl {
     state_file: Arc<StateFile>,
     /// Manages the listener between restarts.
     standby: Arc<Standby>,
-    /// Whether the host is still working on a restart, or has given up. `None` until the first report
-    /// of either.
+    /// `true` while the host is still working on a restart, and `false` once it has given up. In the latter
+    /// case the listener refuses clients instead of making them wait. `None` until the host's event loop
+    /// first calls `note_progress`.
     is_progressing: Mutex<Option<bool>>,
     /// Why the fence is still up after the host has given up on a restart, and since when, in
     /// milliseconds after boot. `failed_restart` sets it.
@@ -76,11 +79,11 @@ impl FenceControl {
         }
     }
 
-    /// Fails if a fence would block the daemon's source address too. The daemon could then not check
-    /// the data after the restart.
+    /// Fails if the daemon could not reach the database during a fence (see `find_obstacle`). The daemon
+    /// could then not check the data after the restart.
     pub(super) async fn check_source(&self) -> Result<(), DataError> {
-        // An obstacle matters only if there will be a fence. `Job::ProbeListener` tests whether this
-        // host can install the firewall rules at all.
+        // A host that cannot install firewall rules restarts without a fence, so an obstacle matters only
+        // if `Job::ProbeListener`, which tests that ability, succeeds.
         if self.site.adapter.can_refuse_clients()
             && let Some(obstacle) = find_obstacle(&self.site.address).await
             && self.site.helper.run::<()>(Job::ProbeListener).await.is_ok()
@@ -95,9 +98,10 @@ impl FenceControl {
         self.site.control().shuts_clients_out()
     }
 
-    /// Whether a restart is expected to omit the pauses that give a load balancer time to notice a
-    /// drain. The pauses are omitted if clients will wait at the fence, and no balancer polls this node
-    /// or is known to move its clients away.
+    /// Whether a restart is expected to omit the pauses that give a load balancer time to notice a drain.
+    /// It omits them if all of these hold: clients will wait at the fence, no balancer polls this node's
+    /// readiness, and no balancer is known to react to a drain in another way, such as through an
+    /// operator's hook.
     pub(crate) fn skips_balancer_waits(&self) -> bool {
         let readiness = &self.site.readiness;
         self.makes_clients_wait() && readiness.has_no_balancer() && !readiness.is_followed()
@@ -112,16 +116,17 @@ impl FenceControl {
     }
 
     /// Whether the data check after the restart failed only because the database refused access to some
-    /// data. That data may still exist: for example, a sealed vault returns no secrets until an
-    /// operator enters its passphrase.
+    /// data. That data may still exist: for example, Aegis returns no secrets while its secret store is
+    /// locked with a passphrase. The caller may then repeat the check after the operator's `after_start`
+    /// hook, which can unlock it.
     pub(crate) async fn lacks_only_access(&self) -> bool {
         let state = State::load(&self.site.helper).await.ok();
         let restart = state.as_ref().and_then(|it| it.records.restart());
         restart.is_some_and(|it| !it.missing().is_empty() && it.lacks_only_access())
     }
 
-    /// Sends new terms to the listener, and waits until the listener has changed its rules or has
-    /// exited.
+    /// Sends new terms to the listener, and waits until the listener has changed its rules or has exited.
+    /// Fails after `TERMS_TIMEOUT`.
     async fn change_terms(&self, terms: Terms) -> Result<(), DataError> {
         let control = self.site.control();
         control.set_terms(&terms)?;

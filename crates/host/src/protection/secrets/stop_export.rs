@@ -2,9 +2,10 @@
 //! reboot. Aegis keeps them in its *vault*, and forgets them when it restarts. The systemd unit that
 //! the `stop_unit` module creates calls `run` in a separate process.
 //!
-//! That process needs neither the daemon nor a quorum, so it does not change the daemon's state. It
-//! writes `stopped.json`, with the encrypted secrets and a `Carry`, the record of what was exported
-//! and from which database process (the *holder*).
+//! That process must work without the daemon and without a quorum, and it does not change the daemon's
+//! state. It writes its own file, `stopped.json`, with two parts: the encrypted secrets (`Carried`), and a
+//! `Carry`, which records what was exported, what was lost, and which database process had the secrets (the
+//! *holder*).
 //!
 //! The daemon later handles that file in one of two ways:
 //!
@@ -46,12 +47,13 @@ const CLIENT_STOP_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between the two exports that show whether clients are changing secrets.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// How long the last export is repeated while clients change a secret during each attempt.
+/// An export is repeated if a client changed a secret while it ran. The repeats end after this time.
 const REPEAT_PERIOD: Duration = Duration::from_secs(2);
 /// How long the holder gets to exit after an export, before `discard_if_spared` may delete that export.
 const EXIT_WAIT: Duration = Duration::from_secs(15);
 
-/// The file's content. Only `carried` is encrypted, so the daemon can adopt the file without the key.
+/// The content of `stopped.json`. Only `carried` is encrypted, so the daemon can adopt the file without the
+/// key.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Stopped<T> {
     pub carry: Carry,
@@ -87,17 +89,18 @@ pub async fn is_planned(helper: &Helper) -> bool {
         .is_ok_and(|it| it.records.restart().is_some())
 }
 
-/// Describes what an export would lack if it ran now. Returns `None` if it would be complete.
+/// Describes, for a warning to the operator, what an export would lack if it ran now. Returns `None` if it
+/// would be complete.
 pub async fn find_obstacle(aegis: &Aegis, helper: &Helper) -> Option<String> {
     let state = State::load(helper).await;
-    // An earlier export still awaits its import, and its key is lost. It must not be replaced, so no
-    // new secret can be exported.
+    // If an earlier export still awaits its import and its encryption key is lost, new secrets cannot be
+    // added to it. Nor may it be overwritten, because its secrets are still needed.
     if state.is_ok_and(|it| it.records.carry().is_import_due())
         && let Err(why @ DataError::ExportKeyLost { .. }) = Carried::read(helper).await
     {
         return Some(format!("new secrets while {why}"));
     }
-    // `left` lists the losses that an export cannot prevent, such as keys that cannot be read.
+    // `left` lists what an export would leave behind, such as encryption keys that the vault never reveals.
     match read_vault(aegis, ExportMode::Probe, Login::Repeat).await {
         Ok((_, left)) => Some(format!(
             "what cannot be exported from the {}",
@@ -109,15 +112,15 @@ pub async fn find_obstacle(aegis: &Aegis, helper: &Helper) -> Option<String> {
     }
 }
 
-/// Exports the secrets if the database runs and systemd is about to stop it. Blocks briefly.
+/// Exports the secrets if the database runs and systemd is about to stop it. Some of its file access blocks
+/// the thread briefly.
 ///
-/// Clients can still change secrets, so this exports several times:
+/// Clients can still change secrets, so this function exports several times:
 ///
-/// 1. If local applications are still stopping, it exports, and then waits for them.
-/// 2. It exports the secrets as those applications have left them.
-/// 3. Unless that wait timed out, it exports again after `QUIET_PERIOD`, to see whether anything
-///    changed.
-/// 4. It repeats the export, for up to `REPEAT_PERIOD`, while the vault changes during each attempt.
+/// 1. If local applications that use the database are still stopping, export, and then wait for them.
+/// 2. Export the secrets as those applications have left them.
+/// 3. Unless the wait timed out, export again after `QUIET_PERIOD`, to see whether anything changed.
+/// 4. While the vault changes during each export, repeat the export, for up to `REPEAT_PERIOD`.
 ///
 /// If the export fails, the daemon reports the loss as it does after a crash.
 pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), DataError> {
@@ -126,6 +129,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     else {
         return Ok(());
     };
+    // systemd has no stop queued for the database, so the secrets are not about to be lost.
     if OwningUnits::is_spared(process.pid).await {
         return Ok(());
     }
@@ -165,9 +169,9 @@ struct Attempt {
     is_outdated: bool,
 }
 
-/// Writes the export once. `earlier` are the secrets of the previous attempt. If they are
-/// unchanged, the carry records that clients were quiet, which is evidence that the export is
-/// complete.
+/// Reads the secrets from `process` once, and writes `stopped.json`. `earlier` are the secrets that the
+/// previous attempt read. If they are unchanged, the `Carry` records that clients were quiet, which is
+/// evidence that the export is complete.
 async fn export(
     catalog: &Catalog,
     key: &ExportKey,
@@ -181,13 +185,14 @@ async fn export(
         helper,
     } = catalog;
     let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
-    // Continue from an earlier export at a stop that the daemon has not adopted, or else from the
-    // daemon's own state.
+    // A new export builds on the previous one. That is `stopped.json` if the daemon has not adopted it yet,
+    // and otherwise the daemon's own export and state.
     let (mut carry, carried) = match read(helper).await? {
         Some(stopped) => (stopped.carry, Carried::open(stopped.carried).await),
         None => {
             let mut carry = State::load(helper).await?.records.carry().clone();
-            // The daemon's state already has these losses, and they must not be reported twice.
+            // The daemon's state already lists the losses of earlier exits. If this copy kept them, the
+            // daemon would report them twice after adopting it.
             carry.clear_losses();
             (carry, Carried::read(helper).await)
         }
@@ -201,7 +206,8 @@ async fn export(
     // secret changed after the export. Without that time, the daemon reports that the export may be
     // incomplete.
     let memory = memory.unwrap_or(MemoryState::without_files(run));
-    // If the carry's holder is an earlier process, record that it has exited and what it has lost.
+    // If the previous export came from an earlier database process, record that process's exit and the data
+    // that was lost with it.
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
     // If the database reads its secrets back from its own files, export only the settings of its
@@ -246,19 +252,20 @@ pub(super) async fn discard(helper: &Helper) -> Result<(), DataError> {
     carried::remove(carried::with_unfinished(path(helper))).await
 }
 
-/// Returns the process of an export that the daemon has not adopted, if that process still runs.
+/// Returns the holder that `stopped.json` names, if the file exists and that process still runs.
 async fn exported_process(helper: &Helper) -> Result<Option<ProcessIdentity>, DataError> {
     let stopped = read(helper).await?;
     Ok(stopped.and_then(|it| running_holder(&it.carry)))
 }
 
-/// Whether the exported process has yet to exit.
+/// Whether `stopped.json` exists and its holder has yet to exit.
 pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, DataError> {
     Ok(path(helper).exists() && exported_process(helper).await?.is_some())
 }
 
-/// Deletes the export if the stop was cancelled or has spared the holder. Otherwise a much later
-/// restart could import the old export, and bring back a secret that was since changed or deleted.
+/// Deletes `stopped.json` if its holder still runs `EXIT_WAIT` after the export, and systemd has no stop
+/// queued for it. If the file stayed, a much later restart could import it, and bring back a secret that
+/// was since changed or deleted.
 pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), DataError> {
     let Ok(written) = path(helper).metadata().and_then(|it| it.modified()) else {
         return Ok(());

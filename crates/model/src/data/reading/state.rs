@@ -14,19 +14,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{Amount, Loss, Reading};
 
-/// A record that was due to expire within this time does not count as lost.
+/// A record with a time to live (TTL) does not count as lost if it was due to expire within this time after
+/// the count that missed it.
 const EXPIRY_MARGIN_MS: u64 = 60_000;
 /// The name under which messages list the expiring records, in place of an *item* (a table or
 /// collection).
 pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
 
+/// What a reading knows about one model, apart from its ordinary counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ModelState {
     /// The model's paths in the data directory that have content.
     pub filled: BTreeSet<String>,
-    /// The model's paths that had content after the binary's clean stop. `None` unless a trial stopped
-    /// it.
+    /// The model's paths that had content after a trial had cleanly stopped the binary. `None` if the
+    /// reading is not from such a trial.
     pub filled_at_stop: Option<BTreeSet<String>>,
     /// Records reach the files only with the periodic save and at a clean stop.
     pub saves_late: bool,
@@ -45,13 +47,15 @@ pub struct Expiring {
 }
 
 impl Reading {
-    /// Whether the binary is known to have no route for the model.
+    /// Whether the binary is known to have no route for the model. `states` has an entry for each model
+    /// that the host tried to count, and `models` only for those that have a route.
     pub fn lacks(&self, model: &str) -> bool {
         self.states.contains_key(model) && !self.models.contains_key(model)
     }
 
-    /// Whether the host is known not to have looked for the model, because it was not configured at the
-    /// time. A reading without any `states` does not record what the host looked for.
+    /// Whether the host is known not to have tried to count the model, because the model was missing from
+    /// the host's configuration at the time. Returns `false` for a reading without any `states`, which does
+    /// not record what the host tried.
     pub(crate) fn has_skipped(&self, model: &str) -> bool {
         let was_looked_for = self.states.contains_key(model) || self.models.contains_key(model);
         !self.states.is_empty() && !was_looked_for
@@ -66,8 +70,9 @@ impl Reading {
         losses
     }
 
-    /// Returns the files with content that the binary of `later` ignores, because it lacks their
-    /// model. They are no loss if this reading's binary ignored the same files.
+    /// Returns a loss for each model that the binary of `later` lacks, although the model's files have
+    /// content. If this reading's binary ignored exactly the same files, nothing gets worse, so that model
+    /// is omitted.
     pub fn ignored_by(&self, later: &Self) -> Vec<Loss> {
         let loss = |model: &String| {
             let files = later.ignored_files(model)?;
@@ -77,9 +82,9 @@ impl Reading {
         later.states.keys().filter_map(loss).collect()
     }
 
-    /// Returns the files that had content after this binary's stop, and have none after the stop of
-    /// the `next` binary of the same trial. It covers only the models that this binary could not
-    /// count, which no other check protects.
+    /// Returns the files that had content after this binary's stop, and have none after the stop of the
+    /// `next` binary of the same trial. It covers only the models that this binary could not count, because
+    /// a comparison of counts cannot find a loss in those.
     pub fn emptied_by(&self, next: &Self) -> Vec<Loss> {
         let loss = |model: &String| {
             let before = self.states.get(model)?.filled_at_stop.as_ref()?;
@@ -99,8 +104,9 @@ impl Reading {
         refused.chain(ignored).cloned().collect()
     }
 
-    /// Returns the model's files from which the binary read no record, whether or not it has the
-    /// model. Returns `None` if that is unknown, because the model was not counted.
+    /// Returns the model's files from which the binary read no record. If the binary lacks the model, those
+    /// are all its files with content. Returns `None` if the binary has the model but did not count it,
+    /// because the result is then unknown.
     pub fn skipped_files(&self, model: &str) -> Option<BTreeSet<String>> {
         if self.lacks(model) {
             return Some(self.ignored_files(model).cloned().unwrap_or_default());
@@ -115,9 +121,9 @@ impl Reading {
         (self.lacks(model) && !files.is_empty()).then_some(files)
     }
 
-    /// Whether the model's records may merely be waiting for the next periodic save. `self` is a
-    /// reading of the live database, and `trial` is a reading in which the same binary found fewer
-    /// records in a copy of the files.
+    /// Whether records that a trial did not find may merely be waiting for the next periodic save. `self`
+    /// is a reading of the live database, and `trial` is a reading in which the same binary found fewer
+    /// records of `model` in a copy of the files.
     pub fn awaits_save(&self, model: &str, trial: &Self) -> bool {
         let Some(state) = self.states.get(model) else {
             return false;

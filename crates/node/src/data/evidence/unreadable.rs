@@ -1,12 +1,14 @@
 //! Finds the stored data that the *target*, the binary to start, does not read.
 //!
 //! The target has run in a *trial* on a scratch copy of the files, and its `Reading` holds the record
-//! counts of each *model* (kind of data). A lower count than the live (running) database's proves no
-//! loss, because clients delete records and keys expire. It only prompts a second trial, which compares
-//! the target with the *writer*, the binary that wrote the files.
+//! counts of each *model* (kind of data). If the target counts fewer records than the live (running)
+//! database, that alone proves no loss, because clients keep changing the live data and keys expire. The
+//! difference only prompts a second trial, which runs the *writer*, the binary that wrote the files, and
+//! then the target on the same files.
 //!
-//! Data counts as unreadable if the writer reads more from the same files, or if the target gets no
-//! record at all from a file. `Case` lists what is done if the writer does not start.
+//! Data counts as unreadable if the writer reads more than the target from the same files, or if the target
+//! gets no record at all from a file. The writer may fail to start in its trial, and `Case` lists the
+//! fallbacks for that.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -23,14 +25,14 @@ use super::{damage, renamed_tables, two_readings, unsaved};
 /// The data that the node would lack after a start of the target.
 #[derive(Default)]
 pub(crate) struct Shortfall {
-    /// The records that the target does not read from the files. This includes those lost by an
-    /// *unverified* binary, one that has run on the live data and has not passed the checks after its
-    /// start.
+    /// The records that the target does not read from the files. This includes records that an *unverified*
+    /// binary has already lost. Such a binary has run on the live data, and has not passed the checks after
+    /// its start.
     pub unreadable: Vec<Loss>,
     /// The records that the live process has not saved to its files.
     pub unsaved: Vec<Loss>,
-    /// The models whose files changed while they were copied for a trial, which proves nothing about
-    /// them.
+    /// The models whose files changed while they were being copied for a trial. The copy may be
+    /// inconsistent (*torn*), so the trial proves nothing about these models.
     pub torn: BTreeSet<String>,
     /// The target could not be compared with the writer, so an empty `unreadable` proves nothing.
     pub is_inconclusive: bool,
@@ -39,20 +41,22 @@ pub(crate) struct Shortfall {
 /// What the target's reading is compared with.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Case<'a> {
-    /// The target reads all that the live database counts, and no hashes of the records need comparing,
-    /// so the writer is not run.
+    /// The target reads all that the live database counts, and `classify` has no other reason to run the
+    /// writer.
     CountsAgree,
-    /// The writer's reading, and the target's when it ran next on the same files. The second is `None`
-    /// if the target did not start then.
+    /// The writer started in the second trial. The fields are its reading, and the reading of the target
+    /// that ran after it on the same files. The latter is `None` if the target did not start then.
+    /// If the writer is also the target, both fields are the reading from the first trial.
     WriterReads(&'a Reading, Option<&'a Reading>),
     /// The writer does not start and there is no live count, so only damaged files can be found.
     NoOtherReader,
-    /// The writer does not start, in the rehearsal of a rollback. The node still serves, so clients keep
-    /// changing the live count. A refusal based on that count could block the rollback of a broken
-    /// binary, so the comparison waits until after the drain.
+    /// The writer does not start, in the rehearsal of a rollback. Only the live count is left to compare
+    /// with, but the node still serves, so clients keep changing that count. A false loss could block the
+    /// rollback of a broken binary, so the target is judged only after the drain.
     AwaitsDrain,
-    /// The writer does not start, so only this live count remains. A lower count of the target is a loss
-    /// if a second count of the live database shows that the model is not changing.
+    /// The writer does not start, so the target is compared with this live count. If the target counts
+    /// fewer records of a model, that is a loss only if a second live count shows that the model is not
+    /// changing.
     OnlyLiveCount(&'a Reading),
 }
 
@@ -70,10 +74,10 @@ pub(crate) fn find(
         _ => None,
     };
 
-    // If the writer is unverified, it may have lost records itself, and a comparison with it cannot show
-    // that. `damage` finds those losses from what the writer reads now: the live count, or else its
-    // trial. That trial is not used if the writer is also the target, because it would be compared with
-    // itself.
+    // If the writer is unverified, it may have lost records itself, and comparing the target with it would
+    // not reveal that. `damage` looks for those losses, and needs to know what the writer reads now.
+    // `writer_now` is the live count or, without one, the writer's reading from the trial. If the writer is
+    // also the target, the trial's reading is not used, because `damage` would compare it with itself.
     let other_binary = writer.filter(|_| facts.writer != facts.task.target);
     let writer_now = facts.counted().or(other_binary);
     let already_lost = damage::left_by_unverified_binary(facts, target, writer_now)?;
@@ -81,9 +85,9 @@ pub(crate) fn find(
     let unread_records = match case {
         Case::CountsAgree | Case::AwaitsDrain => Vec::new(),
         Case::WriterReads(writer, Some(next)) => two_readings::lost_by_target(facts, writer, next)?,
-        // The target starts on the files as they are, but not after the writer's restart, so
-        // there are no two readings of the same files. This proves no loss, but rules none out.
-        // After the real start, `procedure::verify` keeps a node with missing data out of rotation.
+        // The target started in the first trial, but not after the writer in the second, so there are no
+        // two readings of the same files. No loss is proven, and none is ruled out. If data turns out to be
+        // missing after the real start, `procedure::verify` keeps the node out of rotation.
         Case::WriterReads(_, None) => Vec::new(),
         Case::NoOtherReader => damage::find(facts, target)?,
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
@@ -96,7 +100,8 @@ pub(crate) fn find(
         // The case is `NoOtherReader`, in which `damage::find` has already reported such files.
         (None, None) => Vec::new(),
     };
-    // Only the writer can distinguish a record that is not in the files from one that the target skips.
+    // A live record that the target lacks is either not saved yet, or saved and unreadable. Only the
+    // writer's reading of the files shows which, so without it no record is reported as unsaved.
     let unsaved = match writer {
         Some(writer) => unsaved::find(facts, target, writer, &torn)?,
         None => Vec::new(),
@@ -115,6 +120,8 @@ fn classify<'a>(
     facts: &'a Facts,
     target: &'a Reading,
 ) -> Result<(Case<'a>, BTreeSet<String>), Stop> {
+    // Equal counts do not suffice if a renamed SQL table seems to be stored under its old name, or if both
+    // binaries must hash their records to reveal changed values (`compares_values`).
     if let Some(live) = facts.counted()
         && suspected_losses(facts, live, target).is_empty()
         && renamed_tables::suspects(live, target).is_empty()
@@ -136,9 +143,9 @@ fn classify<'a>(
     Ok((case, trial.torn.clone()))
 }
 
-/// Returns the target's counts that are lower than the live database's. It omits a model that is held
-/// only in memory and that the target finds empty, because another check (`lost_with_process`) reports
-/// that.
+/// Returns the target's counts that are lower than the live database's. It omits a model that has no files
+/// and that the target finds empty. Any restart loses such a model, and another check (`lost_with_process`)
+/// reports that loss.
 fn suspected_losses(facts: &Facts, live: &Reading, target: &Reading) -> Vec<Loss> {
     let mut losses = live.losses(target);
     losses.retain(|loss| facts.is_stored(&loss.model) || target.has_records(&loss.model));

@@ -18,8 +18,9 @@ impl<H: DataHost> Step<'_, H> {
     /// Ends the restart despite `objection`, the failure of `verify`, and returns the notes for the
     /// operator. Returns `None` if the node must stay out of rotation for now.
     ///
-    /// No copy of the data is deleted. If the host has exported secrets that the new process has not
-    /// imported yet, it keeps that export.
+    /// The data is unchecked, so this deletes no copy of it. Nor does it delete exported secrets that the new
+    /// process has yet to import. Even if this returns `None`, it may store the time of the first failure,
+    /// from which the retries are timed.
     pub(super) async fn end_unchecked(
         &mut self,
         objection: &Objection,
@@ -28,33 +29,34 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(None);
         };
         let binary = restart.last_binary();
-        // Clients stay out if their writes could make a known loss permanent, or would prevent a
-        // rollback.
+        // Clients stay out if a restore of the files is incomplete, if records are known to be missing, or
+        // if new writes would keep a rollback from restoring the old files.
         if restart.reason_to_shut_out(binary).is_some() {
             return Ok(None);
         }
         let now_ms = self.host.unix_ms();
         let task = restart.task();
-        // The safest case: a rollback has restarted the last verified binary, on the files as it left
-        // them.
+        // The safest case: a rollback has started the last binary whose data passed the checks, and the
+        // files are as that binary left them. The node may then serve as soon as the retries below have
+        // ended.
         let is_back_on_own_files = task.is_rollback && restart.has_own_files(binary);
-        // In any other case, wait until the node's update has failed and no further attempt is in
-        // progress (`has_given_up`). The plan would otherwise take the unchecked restart for a success,
-        // and continue.
+        // In any other case, wait until the node's update has been reported as failed and the host makes no
+        // further attempt (`has_given_up`). If the restart ended earlier, the plan would take it for a
+        // success, and continue with the next node.
         if !is_back_on_own_files && !self.host.has_given_up() {
             return Ok(None);
         }
         let retry_ms = if !is_back_on_own_files {
             RETRY_MS
         } else if why.is_interruption() {
-            // The retries must end before the rollback times out.
+            // A temporary error interrupted the count, so retry, but stop before the rollback times out.
             RETRY_MS.min(task.start_timeout.0 / 2)
         } else {
             // The database has refused the count, and would refuse it again.
             0
         };
-        // A rollback to another binary or onto changed files may have lost records unnoticed, so keep
-        // the copy from before the restart (the origin's copy).
+        // A rollback to another binary or onto changed files may have lost records unnoticed. Mark the copy
+        // from before the restart (the origin's copy) to be retained, so that an operator can recover them.
         let copy_to_keep = match task.is_rollback && !is_back_on_own_files {
             true => restart.origin().copy.clone(),
             false => None,
@@ -64,7 +66,8 @@ impl<H: DataHost> Step<'_, H> {
             self.store().await?;
             return Ok(None);
         }
-        // The restart ends only if its binary is still running.
+        // If the binary has exited or been replaced in the meantime, it cannot serve, so the restart is not
+        // over.
         if self.host.observe_process().await? != Process::Running(binary) {
             return Ok(None);
         }
