@@ -21,8 +21,7 @@ use super::driver::DriverEvent;
 use super::effects::HostEffects;
 use crate::protection::RunMonitor;
 
-/// How often to check that the process manager is running. A manager that has exited would not restart the
-/// database after a crash. The other tasks use this as their normal interval too.
+/// The normal interval of the tasks. It is named for the check that the process manager is running.
 const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The shorter interval of the tasks that look after the listener during a plan.
 const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,8 +42,9 @@ pub(super) fn spawn(
     tasks
 }
 
-/// Records the settings that PM2's ecosystem file declares, so that an operator's later edit of that file
-/// can be detected. Retries until the database and its process manager are running.
+/// Records the settings that PM2's ecosystem file declares, unless they are recorded already. The host
+/// later compares the file with that record, to detect an operator's edit. Retries until the database and
+/// its process manager are running.
 async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector()
         && protector.settings.record_first_evaluation().await.is_none()
@@ -56,8 +56,9 @@ async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
 /// Breaks a deadlock between the listener and a command that the process manager runs, such as a systemd
 /// `ExecStartPre=`.
 ///
-/// If that command connects to the database, the listener makes it wait for the database, whose start waits
-/// for the command. `unblock_commands` resets such connections.
+/// If that command connects to the database's address, the listener makes it wait until the database has
+/// started. But the process manager starts the database only after the command has ended.
+/// `unblock_commands` resets the command's connections, so that it stops waiting.
 async fn monitor_commands(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
         let is_urgent = match protector.fence.unblock_commands().await {
@@ -76,11 +77,11 @@ async fn monitor_commands(effects: Arc<dyn HostEffects>) {
     }
 }
 
-/// Detects that the host was paused, as in a suspended virtual machine, and records that it may have missed
-/// replicated writes. A peer waits only `PAUSE_MAX_MS` for the response to a write.
+/// Detects that the host was paused, as in a suspended virtual machine, and records that the database may
+/// have missed replicated writes. A peer gives up on a write that gets no response within `PAUSE_MAX_MS`.
 ///
-/// A pause shows as a sleep that ends late. This has its own task, so that slow work in another task is not
-/// mistaken for a pause.
+/// The task detects a pause by measuring how late its own sleep ends. It does nothing else, so that slow
+/// work is not mistaken for a pause.
 async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
         let due_ms = since_boot_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
@@ -93,8 +94,9 @@ async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     }
 }
 
-/// Keeps a binary that several nodes share up to date, and removes what an ended plan has added to the
-/// process manager's configuration. Runs less often after an error.
+/// Calls `maintain_service` periodically, and less often after an error. That call has two duties. If
+/// several nodes were started from one binary file, it keeps the highest version that they run in that
+/// file. It also removes what a finished plan has added to the process manager's configuration.
 async fn monitor_service(effects: Arc<dyn HostEffects>) {
     // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
@@ -108,7 +110,8 @@ async fn monitor_service(effects: Arc<dyn HostEffects>) {
     }
 }
 
-/// Keeps the process manager running, and passes each repair to the state machine to be reported.
+/// Restarts the process manager if it has exited, because nothing else would restart the database after a
+/// crash. Passes each such repair to the state machine, which reports it to the cluster.
 async fn monitor_process_manager(
     effects: Arc<dyn HostEffects>,
     events: mpsc::UnboundedSender<DriverEvent>,
@@ -146,7 +149,8 @@ async fn monitor_runs(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSend
 }
 
 /// Keeps the listener running during a plan, and reports the replicated writes that the node may have
-/// missed. Each loss is reported again until it has been stored in the ledger.
+/// missed. `protector.standby` manages the listener and finds those losses. It returns each loss again in
+/// every pass, until this task confirms that the ledger has stored the loss.
 async fn monitor_replication(
     effects: Arc<dyn HostEffects>,
     events: mpsc::UnboundedSender<DriverEvent>,
@@ -175,9 +179,9 @@ async fn monitor_replication(
         }
         last_error = error;
         if is_plan_active {
-            // Run the next pass as soon as the plan ends, because a script may power the host off right
-            // away. Until a pass has recorded the plan's end, that reboot would count as one during the
-            // plan.
+            // Run the next pass as soon as the plan ends, because that pass records the plan's end. An
+            // operator's script may reboot the host right after the plan. If the end were not recorded by
+            // then, the downtime would be reported as writes that the node missed during the plan.
             let _ = timeout(LISTENER_CHECK_INTERVAL, protector.standby.plan_end()).await;
         } else {
             sleep(MANAGER_CHECK_INTERVAL).await;
@@ -185,8 +189,9 @@ async fn monitor_replication(
     }
 }
 
-/// Logs a `Delivery`, a batch of findings and losses from the data checks, and passes it to the state
-/// machine. Returns true once the ledger has stored it, and false if it is empty or the driver has stopped.
+/// Logs a `Delivery` and passes it to the state machine. A delivery holds the findings (notes for the
+/// operator) and the data losses that the checks have produced. Returns true once the ledger has stored the
+/// delivery, and false if the delivery is empty or the driver has stopped.
 async fn report(events: &mpsc::UnboundedSender<DriverEvent>, delivery: Delivery) -> bool {
     if delivery.is_empty() {
         return false;

@@ -1,9 +1,13 @@
-//! The executor's copy of the newest ledger and health probe, and what they show about the database's
-//! binary. Background tasks read it, such as the one that updates a binary which several nodes share.
+//! Holds the newest ledger and health probe that the executor has seen. Background tasks use them to learn
+//! which database binary the node runs, and whether that binary is about to change.
 //!
 //! The *ledger* is the host's durable record of its progress. Its `Work` tracks the node's current intent,
-//! and is *answered* once the host has a final result for the leader. The *installed* binary is the file at
-//! the install path, which can differ from the *running* one.
+//! and is *answered* once the host has a final result for the leader. An *action* is one operation on the
+//! host, such as a stop, and `Ledger::in_flight` is the action in progress.
+//!
+//! The *installed* binary is the file at the install path, which the next start runs. It can differ from
+//! the *running* binary. `Binaries::swapped` is true if the host has installed a binary and not yet started
+//! it.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::Goal;
@@ -11,8 +15,7 @@ use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_node::host_machine::{HealthProbe, Ledger, Phase, Work};
 
-/// How long after a failed update the leader is expected to order a rollback. Until then, the node
-/// does not count as staying on the failed binary.
+/// How long after a failed update the host still expects the leader to order a rollback.
 const ROLLBACK_WAIT_MS: u64 = 10_000;
 
 /// Each field is `None` until this daemon has seen the first value.
@@ -47,8 +50,8 @@ impl Latest {
         self.is_between_actions() && self.ledger.as_ref().is_some_and(|it| !it.binaries.swapped)
     }
 
-    /// Whether no update, rollback or action is in progress. Unlike `is_idle`, this is also true if a
-    /// failed plan has installed a binary and never started it.
+    /// Whether no update, rollback or action is in progress. Unlike `is_idle`, this is also true if an
+    /// update has installed a binary and then failed before starting it.
     pub(crate) fn is_between_actions(&self) -> bool {
         self.updating_to().is_none()
             && self
@@ -57,12 +60,14 @@ impl Latest {
                 .is_some_and(|it| it.in_flight.is_none())
     }
 
-    /// Returns the installed binary if the node is staying on it: it has been started, no other
-    /// binary is running, and no update or rollback is in progress or expected.
+    /// Returns the installed binary if the node is expected to keep it: it has been started, no other
+    /// binary is running, and no update or rollback is in progress or expected. If several nodes share one
+    /// binary file, this determines which version this node needs in that file.
     pub(crate) fn settled(&self, now_ms: u64) -> Option<Digest> {
         let (ledger, database) = (self.ledger.as_ref()?, &self.probe.as_ref()?.database);
-        // After a failure, a rollback is expected while the report still waits in the ledger's outbox,
-        // because the leader has not seen it. It is also expected for `ROLLBACK_WAIT_MS` after the failure.
+        // After a failed update, the leader may order a rollback. The host expects that order for
+        // `ROLLBACK_WAIT_MS`, and also while the outbox has undelivered reports, because the leader may not
+        // have learned of the failure yet.
         let has_just_failed = ledger.work.as_ref().is_some_and(|work| {
             matches!(
                 work.phase,
@@ -72,10 +77,10 @@ impl Latest {
                 }
             ) && (!ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS)
         });
-        // The start lock (a removed execute permission) keeps the installed binary from starting until its
-        // data is ready. Until then, the files may still be those of the previous binary.
+        // The start lock (a removed execute permission) keeps the installed binary from starting until the
+        // data files are ready for it. A binary that is still locked has therefore not been started.
         let is_unstarted = ledger.binaries.swapped || self.probe.as_ref()?.manager.is_start_locked;
-        // The host is leaving the installed binary in place.
+        // `is_left` means that the installed binary has been started, and nothing is about to replace it.
         let is_left = self.updating_to().is_none() && !is_unstarted && !has_just_failed;
         // `database.digest` is the running binary, and is `None` while the database is down.
         let runs_no_other = database.digest.is_none() || database.digest == database.installed;

@@ -7,7 +7,8 @@
 //! The `node` crate's `procedure::rehearse` judges the data. This module adds whether the target accepts
 //! the daemon's login, and a *forecast* of how long the restart will take.
 //!
-//! Records are counted by *model*, a kind of data. One model is the *vault*, which holds Aegis's secrets.
+//! Records are counted by *model*, a kind of data. One model is the *vault*, which holds Aegis's secrets. A
+//! `Session` runs the counts and trials for one step of the data checks, such as the rehearsal.
 
 mod forecast;
 mod vault_size;
@@ -58,8 +59,8 @@ pub(super) struct Observations {
     live_count_time: Option<Duration>,
     /// The number of secrets in the live vault, at the last count.
     secrets: u64,
-    /// How long it took to convert data for an older binary and to try the result. The real restart
-    /// repeats both while clients wait.
+    /// The time spent on converting the data for a target that cannot read the current files, and on the
+    /// trials of the converted data. The real restart repeats both while clients wait.
     pub conversion: Duration,
     /// How long each part of the target's restart, such as the stop and the start, took in a trial.
     times: Option<RestartTimes>,
@@ -68,8 +69,8 @@ pub(super) struct Observations {
     rehearsal_time: Duration,
     /// How busy the machine was during the rehearsal. Other work makes the measured times too long.
     load: MachineLoad,
-    /// The forecast shows that the restart will outlast the time for which clients can wait, even after
-    /// the delay from `load` is deducted. A slow forecast may pause the plan only if this is true.
+    /// The forecast shows that the restart will take longer than clients can wait, even after the delay
+    /// from `load` is deducted. The forecast of a long restart may pause the plan only if this is true.
     pub will_fail_requests: bool,
 }
 
@@ -77,8 +78,8 @@ impl Observations {
     /// Records a count of the live database.
     pub(crate) fn add_count(&mut self, reading: &Reading, took: Duration) {
         self.live_count_time.get_or_insert(took);
-        // A count is looked up by model and table. The vault has no tables, so the model's name serves as
-        // both.
+        // `count` takes a model and a table. The vault has no tables, so its one count is stored under the
+        // model's name.
         self.secrets = reading.count(VAULT_MODEL, VAULT_MODEL).unwrap_or(0);
     }
 
@@ -125,8 +126,9 @@ impl Session<'_> {
         });
         self.observations.rehearsal_time = began.elapsed();
 
-        // `survivors` returns the models that the target kept in its trial, although a restart is assumed
-        // to lose them. It returns `None` if no trial has run the target.
+        // `survivors` is used here only to learn whether the rehearsal has run the target: it returns
+        // `None` otherwise. A rehearsal that was skipped also returns `Ok`, and must not be shown as
+        // "passed".
         let has_target_run = self.state.records.survivors(task.target).is_some();
         match &result {
             Ok(_) if has_target_run => last.set_result(task, "passed"),
@@ -142,8 +144,9 @@ impl Session<'_> {
         result
     }
 
-    /// Returns the request to time the target's restart in this trial. Returns `None` outside a
-    /// rehearsal, if an earlier trial has timed it, or if this trial does not run the target.
+    /// Returns the `Timing` that asks `trial` to measure the target's restart, including the import of the
+    /// secrets. Returns `None` outside a rehearsal, if an earlier trial has already measured that restart,
+    /// or if `trial` does not run the target.
     pub(super) async fn timing_for(&self, task: &DataTask, trial: &Trial) -> Option<Timing> {
         if !self.is_rehearsal || self.observations.times.is_some() {
             return None;
@@ -154,11 +157,12 @@ impl Session<'_> {
         })
     }
 
-    /// Refuses an update if the secrets could not be imported into the new binary, because it refuses
-    /// the daemon's login. `findings` are those of the rehearsal.
+    /// Refuses an update if the target has refused the daemon's login in a trial, and the update needs that
+    /// login to import the secrets. `findings` are the rehearsal's notes for the operator, in which
+    /// `WillCarry` gives the number of secrets to import.
     ///
-    /// Aegis forgets the secrets in its vault at a restart, so the host exports them before it and
-    /// imports them afterwards.
+    /// Aegis forgets its secrets at a restart, so the host exports them before the stop and imports them
+    /// after the start. Without a login, the import would fail.
     fn check_trial_login(&self, task: &DataTask, findings: &[Finding]) -> Result<(), Objection> {
         if task.is_rollback || !self.observations.refuses_login {
             return Ok(());
@@ -168,15 +172,15 @@ impl Session<'_> {
             Finding::WillCarry(export) => Some(export.secrets),
             _ => None,
         });
-        // No import is needed if the target kept the vault in its trial, or if the operator has accepted
-        // the loss of the secrets.
+        // No import is needed if the target still had the secrets after its start in the trial (the vault
+        // is among the `survivors`), or if the operator has accepted the loss of the secrets.
         let target_keeps_vault = records
             .survivors(task.target)
             .is_some_and(|kept_models| kept_models.contains(VAULT_MODEL));
         let needs_import = secrets_to_carry.is_some_and(|count| count > 0)
             && !target_keeps_vault
             && !task.policy.accepts(VAULT_MODEL);
-        // A database without users requires no login.
+        // Aegis requires a login only if it has users.
         let has_users = records
             .last_reading()
             .is_some_and(|reading| reading.has_records(USERS.name));

@@ -31,35 +31,38 @@ pub type Items = BTreeMap<String, u64>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reading {
-    /// The counts by model. A model for which the binary has no API route has no entry.
+    /// The counts by model. The host counts a model through the database's HTTP API. If the binary has no
+    /// API route for a model, because that version does not support it, the model has no entry.
     pub models: BTreeMap<String, Count>,
-    /// One entry for each *stored* model (one that has files) that the host tried to count. If a model
-    /// is here but not in `models`, the binary has no route for it. An empty map means that the reading
-    /// does not record which models the host tried.
+    /// What the host observed about the files of each *stored* model (one that has files) that it tried to
+    /// count. A model that is here but not in `models` is therefore one that the binary does not support.
+    /// If the map is empty, it is unknown which models the host tried to count.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub states: BTreeMap<String, ModelState>,
     /// The models that the database keeps locked, such as a sealed vault of secrets. They count as
     /// empty until an operator unseals them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sealed: BTreeSet<String>,
-    /// By model, the files from which the binary read no record. A model has an entry only if its
-    /// files were compared with its counts.
+    /// By model, the data files from which the binary loaded no record. A model has an entry only if the
+    /// host has checked its files for this.
     pub unread_files: BTreeMap<String, BTreeSet<String>>,
-    /// By model and item, a hash of the records. Comparing hashes finds changed values, which counts
-    /// miss. A model has hashes if the caller asked for them. Small tables also have them if their
-    /// counts alone do not tell them apart.
+    /// By model and item, a *fingerprint*: a hash of the item's records. Comparing fingerprints finds
+    /// changed values, which counts miss. A model has them if the caller asked for them. Small SQL tables
+    /// with equal row counts may also have them, because counts would not show that two such tables had
+    /// swapped names.
     pub contents: BTreeMap<String, Content>,
     /// The encodings of each model's files, such as plain or compressed. Empty if unknown.
     pub encodings: BTreeMap<String, BTreeSet<u8>>,
-    /// The stored models that the process fails to write to their files.
+    /// The stored models that the database fails to save to disk, so that a restart would lose their
+    /// changes.
     pub unsaved: BTreeSet<String>,
-    /// The `(model, item)` pairs whose counts changed between repeated counts.
+    /// The `(model, item)` pairs whose count changed when the host counted the same database again.
     pub changing: BTreeSet<(String, String)>,
-    /// The `(model, item)` pairs that have a `Count::Approximate`, and in which at most half of the
-    /// records expire within the next hours. If such an item loses more than half, expiry is not the
-    /// cause.
+    /// The `(model, item)` pairs that have a `Count::Approximate`, but in which at most half of the records
+    /// are close to expiry. If such an item loses more than half of its records, expiry is not the cause.
     pub lasting: BTreeSet<(String, String)>,
-    /// By model and item, the timestamp of the record that expires first, if that is known.
+    /// By model and item, the timestamp of the oldest record, if that is known. A later timestamp in a
+    /// later reading shows that the item's records are expiring.
     pub oldest: BTreeMap<String, BTreeMap<String, u64>>,
     /// A client's request was still running when the host shut clients out for the restart. It may
     /// change records after this count.
@@ -188,8 +191,8 @@ impl Reading {
         part
     }
 
-    /// Returns, by model, the items that have records but no entry in `contents`, because the binary
-    /// refused to list them. Their values cannot be compared.
+    /// For each model that has fingerprints, returns the items that have records but no fingerprint. The
+    /// binary refused to list the records of those items, so their values cannot be compared.
     pub fn unlisted(&self) -> BTreeMap<String, Vec<String>> {
         let mut unlisted = BTreeMap::<String, Vec<String>>::new();
         for (model, content) in &self.contents {

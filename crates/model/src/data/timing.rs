@@ -1,9 +1,12 @@
 //! Forecasts how long a restart and its rollback take, from the times that a rehearsal has
 //! measured.
 //!
-//! A *rehearsal* tries the restart on a copy of the data while the node still serves. In the real
-//! restart, clients wait while the host counts the records, stops the database, copies its files,
-//! starts it, imports its secrets and counts again. `vault` estimates the time of that import.
+//! A *rehearsal* tries the restart on a copy of the data while the node still serves. In the real restart,
+//! clients wait while the host counts the records, stops the database, copies its files, starts it, imports
+//! its secrets and counts again. The module `vault` estimates the time of that import.
+//!
+//! If the old binary cannot read the files that the new one has written, a rollback also *converts* the
+//! data: it exports every record into files that the old binary can read.
 
 mod vault;
 
@@ -24,8 +27,8 @@ pub struct RestartTimes {
     pub secrets: Duration,
     /// Counting the records after the start.
     pub count: Duration,
-    /// Reading every record in order to hash it. A real restart does this only if it converts data
-    /// for an older binary.
+    /// Reading and hashing every record. A real restart does this only to check a conversion, by comparing
+    /// the hashes from before and after it.
     #[serde(default)]
     pub digests: Duration,
 }
@@ -39,9 +42,9 @@ impl RestartTimes {
         before_stop + self.stop + self.copy + self.start + verification
     }
 
-    /// Returns how much longer a rollback takes than this restart. `old_restart` is the time to
-    /// stop the new binary and start the old one. `converts` is true if the old binary needs the
-    /// data converted.
+    /// Returns how much longer a rollback takes than the update's restart, whose times are in `self`.
+    /// `old_restart` is the time to stop the new binary and start the old one. `converts` is true if the
+    /// rollback must convert the data.
     pub fn rollback_surplus(&self, old_restart: Duration, converts: bool) -> Duration {
         let slower_start = old_restart.saturating_sub(self.stop + self.start);
         if !converts {

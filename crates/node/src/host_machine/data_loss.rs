@@ -1,9 +1,10 @@
 //! Prevents an automatic rollback from discarding client writes.
 //!
-//! With `--back-up-data`, the host copies the data directory before the new release starts. Starting the
-//! old binary again restores that copy, which discards any writes since. Only an operator may request
-//! such a rollback, and the data checks then require `--accept-loss`. The host's durable state (the
-//! ledger) records the copy, and whether clients may have written since.
+//! With `--back-up-data`, the host copies the data directory before the new release starts. Whenever the
+//! host starts the old binary again, it first restores that copy, which discards every write since the copy
+//! was made. If clients may have written, only an operator may request such a rollback, and must pass
+//! `--accept-loss`. The host's durable state (the ledger) records the copy, and whether clients may have
+//! written since.
 //!
 //! The leader pauses a plan instead of rolling it back if it knows of such writes. The host checks too,
 //! because the leader may not know that the node has served clients, for example if the host was
@@ -19,8 +20,8 @@ use super::action::DataCopy;
 use super::context::StepContext;
 use super::ledger::Work;
 
-/// The newest data-directory copy, which holds the files of the old `binary`. Starting that binary
-/// restores the copy, even in a later plan than the `plan` that made it.
+/// Describes the newest data-directory copy. The copy holds the files of the old `binary`, and `plan` made
+/// it. The host restores the copy whenever it starts that binary again, even in a later plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataCopyRecord {
     #[serde(rename = "of")]
@@ -30,8 +31,9 @@ pub struct DataCopyRecord {
     pub is_outdated: bool,
 }
 
-/// Records the copy that the update in progress makes, if any. If the same binary already has a copy, a
-/// retry or a later plan keeps that copy, so its record and `is_outdated` stay as they are.
+/// Records in the ledger the copy that the update in progress makes, if any. If a copy of the same old
+/// binary's files exists, for example from an earlier attempt, the host keeps it instead of making another.
+/// The existing record then stays too, including its `is_outdated`.
 pub(super) fn record_data_copy(context: &mut StepContext) {
     if let Some(DataCopy { binary, plan, .. }) = context.work().and_then(Work::data_copy) {
         let is_same = |record: &DataCopyRecord| record.binary == binary;
@@ -56,10 +58,12 @@ pub(super) fn track_client_writes(context: &mut StepContext) {
     let Database {
         digest, installed, ..
     } = probe.database;
-    // Forget the copy only on a probe taken after the last change to the host, with no binary
-    // swap outstanding.
+    // Forgetting the copy needs an up-to-date probe: one taken after the host's last action, and not while
+    // a newly installed binary is waiting for its first start (`swapped`).
     let is_fresh = probe.at_ms >= context.memory.changed_ms && !context.ledger.binaries.swapped;
-    // `digest` is the running binary, and `installed` is the one that the next start would run.
+    // `digest` is the running binary, and `installed` is the one that the next start would run. The first
+    // branch handles any binary but the old one. Clients can write to it once it is healthy and in
+    // rotation.
     if digest.or(installed) != Some(record.binary) {
         record.is_outdated |= context.ledger.rotation.ready && probe.reports_healthy;
     } else if is_fresh && digest == installed {
@@ -83,9 +87,9 @@ pub(super) fn rollback_loses_writes(context: &StepContext, target: Digest) -> bo
 
 /// Whether starting `binary` would restore a copy that lacks later client writes.
 ///
-/// The host never starts such a binary automatically. For example, a rollback can install the
-/// old binary and then fail to stop the new process. If that process crashes a day later,
-/// starting the installed file would discard the day's writes.
+/// The host never starts such a binary automatically, even to recover from a crash. For example, a rollback
+/// can install the old binary and then fail to stop the new process, which keeps serving. If that process
+/// crashes a day later, starting the installed binary would discard the day's writes.
 pub(super) fn start_loses_writes(context: &StepContext, binary: Digest) -> bool {
     let loses_writes = |record: DataCopyRecord| record.is_outdated && record.binary == binary;
     context.ledger.data_copy.is_some_and(loses_writes)

@@ -54,9 +54,11 @@ pub struct Ledger {
     pub newest_generation: Generation,
     /// The current or most recently finished work.
     pub work: Option<Work>,
-    /// The number of the newest permit attempt, of any kind.
+    /// The number of the host's newest request for a permit to drain or restart. Each attempt gets a new
+    /// one.
     #[serde(rename = "attempts")]
     pub last_permit_attempt: u64,
+    /// What the host has reported so far, including the sequence number of its newest report.
     #[serde(flatten)]
     pub reports: Reported,
     /// Reports that have not appeared in the log yet, oldest first. A sequence number is never
@@ -86,15 +88,16 @@ pub struct Ledger {
     /// aegis-updates.
     #[serde(rename = "known")]
     pub expected: KnownDatabase,
-    /// The progress of a recovery outside a plan. It limits the host to one attempt each time it loses
-    /// contact with the quorum.
+    /// The progress of an attempt to recover an unhealthy database outside a plan. It is stored so that the
+    /// host makes only one attempt each time it loses contact with the quorum.
     #[serde(rename = "alone")]
     pub recovery: Option<IsolatedRecovery>,
     /// The database's latest processes, and how each one ended.
     #[serde(flatten)]
     pub runs: Runs,
-    /// An automatic rollback that was refused because the stop would lose data in memory. It runs when
-    /// the process next exits, because that data is then gone anyway.
+    /// An automatic rollback that the host has postponed, because stopping the database would lose data
+    /// that exists only in memory. The rollback runs when the database next exits, because that data is
+    /// then gone anyway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_at_exit: Option<RollbackAtExit>,
     /// Set if an operator has stopped the database during a plan, until the database runs again.
@@ -116,6 +119,7 @@ pub struct Work {
     /// host's answer or a rollback ends it. Set before the rename, so that a crash cannot hide a swap.
     #[serde(rename = "acted")]
     pub past_commit_point: bool,
+    /// Which part of the current phase runs next, and how often that part has failed.
     #[serde(flatten)]
     pub progress: Progress,
     #[serde(flatten)]
@@ -123,9 +127,9 @@ pub struct Work {
     /// What the other databases have reported about this one since its restart.
     #[serde(flatten)]
     pub peers: PeerEvidence,
-    /// The database's statement counters from before the update. The host compares later counters with
-    /// them, to see whether the new release fails more statements. Cleared once the last comparison has
-    /// been reported.
+    /// The database's counts of executed and failed statements from before the update. The host compares
+    /// later counts with them, to see whether the new release fails more statements. Cleared once the host
+    /// has reported its final comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statement_baseline: Option<Baseline>,
 }
@@ -137,8 +141,8 @@ pub enum Phase {
     Accepted,
     /// The step is running.
     At(Step),
-    /// The work was abandoned before its commit point, and the node is returning to rotation unchanged.
-    /// The answer, if any, is reported afterwards.
+    /// The work was abandoned before its commit point, and the node is returning to rotation unchanged. The
+    /// value is the answer, if any, that the host reports once the node is back.
     #[serde(rename = "PuttingBack")]
     Reverting(Option<IntentResult>),
     /// The work has ended. `database` is the database's state as it was last reported with the answer.
@@ -241,8 +245,10 @@ impl Ledger {
         }
     }
 
-    /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
-    /// over. Facts about the host's files and database are kept, including unacknowledged losses.
+    /// Converts the ledger of a host that was removed from the cluster and joins again as a new member.
+    /// Generations start over, and undelivered reports are dropped unless they report lost data. Facts
+    /// about the host's files and database are kept, including the losses that no operator has
+    /// acknowledged.
     pub fn reset_for_new_member(self) -> Self {
         let outbox = self.losses_for_new_member();
         let work = self.work.and_then(Work::interrupted);
@@ -253,8 +259,8 @@ impl Ledger {
             },
             outbox,
             binaries: Binaries {
-                // A swapped binary that has not started yet matters only to the failed work that is
-                // kept.
+                // `swapped` means that a binary was swapped in and has not started yet. It stays set only
+                // if the work that swapped the binary in is kept too.
                 swapped: self.binaries.swapped && work.is_some(),
                 ..self.binaries
             },
@@ -272,9 +278,9 @@ impl Ledger {
 
     /// Returns the outbox of a new member: one report for each unacknowledged loss of data.
     fn losses_for_new_member(&self) -> Vec<Observation> {
-        // These losses were already recorded, but the cluster may have discarded them since. Sequence
-        // number 0 counts as delivered, so the host sends such a report again only if
-        // `reports::missed_losses` finds that the cluster lacks the loss.
+        // The cluster once recorded these losses, but `cluster recover` may have discarded them since. They
+        // get sequence number 0, which counts as already delivered. The host therefore sends one again only
+        // if `reports::missed_losses` finds that the cluster lacks it.
         let recorded = self.reports.recorded_losses.iter().map(|loss| Observation {
             node: self.node.clone(),
             generation: Generation::default(),
@@ -286,8 +292,9 @@ impl Ledger {
         let undelivered = self.outbox.iter().filter(|it| reports::is_loss(it));
         let undelivered = undelivered.map(|loss| Observation {
             generation: Generation::default(),
-            // Clear the outdated database state. The cluster decides from the first binary that a new
-            // member reports whether the node returns to its plan.
+            // Clear the database state, which is out of date. The cluster uses the first binary that a new
+            // member reports to decide whether the node rejoins an unfinished plan, so that report must be
+            // current.
             database: Database::default(),
             ..loss.clone()
         });
@@ -344,13 +351,14 @@ impl Work {
         }
     }
 
-    /// Returns the work that a host keeps when it rejoins as a new member. It keeps only work that has
-    /// failed after its commit point, and an interrupted restart counts as such a failure. The work of
-    /// a hard fork is never kept, because its nodes may not act alone.
+    /// Returns this work if the host must keep it when it rejoins as a new member. That is the case if the
+    /// work has failed after its commit point. Work that the node's removal interrupted during the swap,
+    /// the restart or the verification is first marked as failed. The work of a hard fork (an update in
+    /// which all nodes must change version together) is never kept, because such a node may not act alone.
     ///
-    /// The failure is never reported. Keeping it makes the host run the data checks when it starts the
-    /// installed binary, and prevents that unverified binary from becoming the target of a later
-    /// rollback.
+    /// The host never reports the kept failure. It serves to mark the installed binary as unverified: the
+    /// host then runs the data checks when it starts that binary, and does not use it as the target of a
+    /// later rollback.
     fn interrupted(mut self) -> Option<Self> {
         if let Phase::At(step @ (Step::Swapping | Step::Restarting | Step::Verifying)) = self.phase
         {

@@ -1,24 +1,29 @@
 //! Manages the *shared file*, a binary from which several nodes of this host were started. The file must
 //! hold the highest version that any of those nodes runs.
 //!
-//! Plans replace only a node's *private copy* of the binary. To *move* a node is to make its process
-//! manager start that copy. But the operator's unit or PM2 ecosystem file still names the shared file,
-//! and a start from there must never put an older binary on newer data. The shared file therefore
-//! *follows* the nodes: the daemons replace it when the nodes change their version. They do so only once
-//! all nodes have moved, so that a reboot upgrades no node by accident.
+//! So that the nodes can be updated one at a time, plans replace only a node's *private copy* of the
+//! binary. To *move* a node is to configure its process manager to start that copy. But the operator's unit
+//! or PM2 ecosystem file still names the shared file, so a start by hand may still run the shared file.
+//! Such a start must never put an older binary on newer data.
+//!
+//! The shared file therefore *follows* the nodes: the daemons replace it when the nodes change their
+//! version. They wait until all nodes have moved, because a node that still started from the file would be
+//! upgraded by its next reboot.
 //!
 //! Every second, each daemon runs one *pass* (`run_pass`):
 //!
 //! 1. It exchanges reports with the other daemons that use the file. The result is the `Survey`, which
 //!    has the file's digest (`file`), the reports (`sharers`) and the binaries to which nodes are being
 //!    updated (`targets`).
-//! 2. If an operator has upgraded the database by hand, it refreshes the private copy (`private_copy`).
+//! 2. If an operator has upgraded the database by hand, it overwrites the private copy with the running
+//!    binary (`private_copy`).
 //! 3. The pure function `decide` determines whether the file must change.
-//! 4. If so, the daemon moves its own node. One daemon, normally that of the first node with the highest
-//!    version, is *responsible* and also replaces the file.
+//! 4. If the file must change, the daemon moves its own node. One daemon, normally that of the first node
+//!    with the highest version, is *responsible* and also replaces the file.
 //! 5. It publishes any problem for `status`.
 //!
-//! During an update, the module `first_start` replaces the file before the new release starts.
+//! An update does not wait for the next pass. The module `first_start` has the file replaced just before
+//! the new release first starts.
 
 mod first_start;
 mod private_copy;
@@ -66,13 +71,15 @@ pub(super) struct Follower {
 struct State {
     /// This node's report to the other daemons.
     own: Sharer,
-    /// `own.history`, the record of the node's and the file's past binaries, as it was last written to
-    /// disk. `None` until it has been read.
+    /// The value of `own.history` that was last written to disk, or `None` until it has been read. The
+    /// history records which binary the node's data needs (`settled`), and which node's binary the file
+    /// last held (`followed`).
     stored: Option<History>,
     /// When and why the last move or replacement failed.
     failure: Option<(Instant, Cause)>,
-    /// The binary that `first_start` has tried to write beside the shared file, ready to be renamed over
-    /// it. The inner `None` means that no such prepared file was written.
+    /// The binary that `first_start` has tried to write beside the shared file, and the resulting *prepared
+    /// file*, which is ready to be renamed over the shared file. The inner `None` means that none was
+    /// written.
     prepared: Option<(Digest, Option<Prepared>)>,
     /// This daemon has checked whether an earlier daemon process left a prepared file behind.
     has_checked_leftover: bool,
@@ -106,7 +113,7 @@ impl Follower {
 }
 
 impl Executor {
-    /// Makes the shared file, if there is one, follow the nodes that `neighbors` lists.
+    /// Enables the passes if this node's binary is shared. `neighbors` finds the other daemons that use it.
     pub fn with_neighbors(self, neighbors: Neighbors) -> Self {
         let follower = self.paths.install.shared().map(|path| Follower {
             path: path.into(),
@@ -149,8 +156,8 @@ impl Executor {
         let pass = Pass {
             node,
             latest: &latest,
-            // All nodes move as soon as one is being updated to another binary. The file can then be
-            // replaced without a further wait when that update needs it.
+            // All nodes move as soon as any node is being updated to a binary that the file does not hold.
+            // That update will soon need the file replaced, and then does not have to wait for the moves.
             must_move: is_due || survey.targets().any(|target| target != survey.file),
             is_responsible: survey.is_responsible(node, &state.own),
             survey,
@@ -175,14 +182,16 @@ impl Executor {
         refreshed.map(|_| is_due && state.failure.is_none())
     }
 
+    /// Decides whether the file must change. `decide` never puts a quarantined release into the file.
     fn decide_shared(&self, survey: &Survey) -> Decision {
         decide(survey.file, &survey.sharers, |it| {
             self.link.is_quarantined(it)
         })
     }
 
-    /// Moves this node and replaces the file, as far as the pass calls for either. A failure of those
-    /// steps is stored in `state`.
+    /// Moves this node if `pass.must_move`, and then replaces the file if that is due and this daemon is
+    /// responsible. A failed move or replacement is stored in `state.failure`. Only a failed survey is
+    /// returned as an error.
     async fn move_and_replace(
         &self,
         follower: &Follower,
@@ -190,8 +199,8 @@ impl Executor {
         pass: &Pass<'_>,
     ) -> Result<(), DataError> {
         let had_moved = state.own.has_moved;
-        // If the node has moved and is being updated, do not check the move again. The update does that
-        // itself, and a second query of the process manager would slow it down.
+        // If the node has moved and is being updated, do not verify the move again. The update verifies it,
+        // and a second query of the process manager would slow the update down.
         let is_left_to_update = had_moved && state.own.updating_to.is_some();
         let mut result = if pass.must_move && !is_left_to_update {
             self.move_to_private_copy(pass.latest, pass.survey.has_plan())
@@ -220,14 +229,16 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns the most important way in which the shared file differs from what this node needs, if any.
+    /// Returns the problem with the shared file that `status` should show, if any. The checks run in order
+    /// of importance.
     async fn find_problem(&self, state: &State, pass: &Pass<'_>) -> Option<Problem> {
         let (own, survey) = (&state.own, &pass.survey);
         if self.is_overridden(own, pass).await {
             return Some(Problem::Overridden);
         }
-        // The file may still hold a binary from which this node has been rolled back. Either another
-        // node's daemon does not respond, or other nodes (the `holders`) still need that binary.
+        // The file may still hold a binary from which this node has been rolled back. That happens if
+        // another node's daemon does not respond, because `decide` waits for its report. It also happens if
+        // other nodes (the `holders`) still need that binary.
         if let Some(node) = own.awaits_report_of(survey.file, &survey.sharers) {
             return Some(Problem::AwaitsDaemon(node.clone()));
         }
@@ -241,7 +252,8 @@ impl Executor {
                 source: self.paths.install.program().into(),
             });
         }
-        // The file should have been replaced, and was not.
+        // Otherwise, the file may lack the highest version. Either `decide` has found an obstacle to the
+        // replacement (`Decision::Report`), or the last move or replacement has failed.
         let cause = match &pass.decision {
             Decision::Report(_, obstacle) => pass
                 .is_responsible
@@ -261,9 +273,9 @@ impl Executor {
         })
     }
 
-    /// Whether an operator has tried to upgrade this node by overwriting the shared file, without effect.
-    /// The file then holds a binary that the cluster does not know, while the node starts its private
-    /// copy.
+    /// Whether an operator has overwritten the shared file to upgrade this node, but the node ignores that
+    /// file because it starts its private copy. The sign is a file whose binary differs from the private
+    /// copy and is unknown to the cluster, while no update or replacement is under way.
     async fn is_overridden(&self, own: &Sharer, pass: &Pass<'_>) -> bool {
         let file = pass.survey.file;
         let is_known_content = own
@@ -271,8 +283,9 @@ impl Executor {
             .followed
             .as_ref()
             .is_some_and(|it| it.digest == file);
-        // If the unit reaches the file through a link such as `current/bin/db`, the file is part of one
-        // release's directory. It is then expected to keep that release's binary when the node changes.
+        // A systemd unit may name the file through a link such as `current/bin/db`. The file then belongs
+        // to one release's directory, and is expected to keep that release's binary after the node is
+        // updated.
         let is_meant_to_differ = is_known_content && own.access == Access::CoveredBehindLink;
         pass.decision == Decision::Keep
             && !is_meant_to_differ
@@ -305,9 +318,9 @@ impl Executor {
         if latest.updating_to().is_none() && current != self.installed().await.ok().flatten() {
             return Err(Cause::StaleCopy);
         }
-        // After a crash, PM2 restarts the file that it has in memory. After a reboot, it starts the file
-        // in its saved list. Between plans both must be the same file, so the saved list stays unchanged
-        // while PM2 still has the shared file in memory.
+        // After a crash, PM2 restarts the path that it has in memory. After a reboot, it starts the path in
+        // its saved list, which is what a move edits. Outside a plan, a crash and a reboot must start the
+        // same file. The move is therefore skipped while PM2 still has the shared file's path in memory.
         let is_pm2 = matches!(needs.relocation, Some(Relocation::Pm2 { .. }));
         if is_pm2 && needs.starts_shared && !has_plan {
             return Ok(());

@@ -1,10 +1,13 @@
 //! Keeps the fence from blocking the commands that systemd runs around a restart.
 //!
-//! The *fence* is the set of firewall rules with which the *listener* process makes clients wait
-//! during a planned restart. A unit's own command, such as `ExecStop=`, may also connect to the
-//! database. If the command waited like a client, it would block the restart that it is waiting for. The
-//! daemon therefore either *admits* the command, which lets it through the fence, or resets its
-//! connection. The fence's `Terms` state who is kept out: `Everyone`, or everyone `Except` one cgroup.
+//! The *fence* is the set of firewall rules with which the *listener* process makes clients wait during a
+//! planned restart. A command of the database's systemd unit, such as `ExecStop=`, may also connect to the
+//! database. That would cause a deadlock: the command waits for the restart to end, and the restart waits
+//! for the command.
+//!
+//! The daemon therefore either *admits* the command, which lets it through the fence, or resets the
+//! command's connection. The fence's `Terms` state who is kept out: `Everyone`, or everyone `Except` the
+//! processes in the admitted command's cgroup.
 
 use std::io;
 
@@ -23,9 +26,9 @@ impl FenceControl {
     /// Opens the fence for the unit's `ExecStop=` command, which may ask the database to save or to
     /// shut down. Runs just before the stop, and `end_admission` runs after it.
     ///
-    /// The fence stays closed if this restart has already started a binary that is not verified yet. If
-    /// the command wrote to that database, a rollback would lose the write, and would then need an
-    /// operator's consent.
+    /// A rollback may stop a new release whose data has not been verified. The fence stays closed for that
+    /// stop. If the command wrote to that database, the rollback would discard the write, and would
+    /// therefore need an operator's consent.
     pub(crate) async fn admit_stop_command(&self) {
         if !self.shuts_clients_out() {
             return;
@@ -42,7 +45,7 @@ impl FenceControl {
         }
     }
 
-    /// Closes the opening that `admit_stop_command` made, if any. While it is open, the host has no
+    /// Closes the opening that `admit_stop_command` made, if any. The data checks rely on a closed fence as
     /// proof that nothing writes to the database.
     pub(crate) async fn end_admission(&self) {
         if matches!(self.site.control().terms(), Terms::Except(_))
@@ -59,6 +62,7 @@ impl FenceControl {
     /// the connection waits instead. The command then waits for the database, and systemd does not start
     /// the database until the command has ended.
     pub(crate) async fn unblock_commands(&self) -> Result<(), DataError> {
+        // `control` is the daemon's handle on the listener. Without a listener, no connection waits.
         let control = self.site.control();
         if !control.is_running() {
             return Ok(());
@@ -67,7 +71,8 @@ impl FenceControl {
         if sockets.is_empty() {
             return Ok(());
         }
-        // A stop command is stuck too, unless `admit_stop_command` has opened the fence for it.
+        // If the fence keeps everyone out, it blocks `ExecStop=` too. `blocks_stop` makes `awaited_command`
+        // look for a stop command as well as a start command.
         let blocks_stop = control.shuts_clients_out() && control.terms() == Terms::Everyone;
         let Some(command_pid) = self.site.process.awaited_command(blocks_stop).await else {
             return Ok(());

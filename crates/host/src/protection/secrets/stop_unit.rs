@@ -5,9 +5,9 @@
 //! systemd stops it before them. Its `ExecStop=` then runs the export (the `stop_export` module) while
 //! the database still serves. To *arm* the stop unit is to create it, and to *disarm* it is to remove it.
 //!
-//! "The database's units" are those in which its process really runs. Under PM2, that is often the login
-//! session from which an operator started PM2, even if PM2 has a startup unit for the next boot. Those
-//! units never refer to the stop unit, so it can neither delay nor fail their start.
+//! "The database's units" are the systemd units in which its process runs now. Under PM2, that is often the
+//! login session from which an operator started PM2, and not the unit that starts PM2 at boot. The
+//! database's units have no dependency on the stop unit, so the stop unit cannot delay or fail their start.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -25,10 +25,10 @@ use tokio::time::Instant;
 pub const TIME_LIMIT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Creates and removes one node's unit.
+/// Creates and removes one node's stop unit.
 pub struct StopUnit {
     node: String,
-    /// The `systemd-run` command line.
+    /// The start of the command that creates the stop unit: `systemd-run` and its first arguments.
     prefix: Vec<OsString>,
     /// The command line of `ExecStop=`.
     export: Vec<OsString>,
@@ -36,11 +36,11 @@ pub struct StopUnit {
     failed_at: Mutex<Option<Instant>>,
 }
 
-/// The result of an attempt to create the unit.
+/// Whether the caller should soon repeat its attempt to create the stop unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Arming {
-    /// The unit exists, is not wanted, or could not be created, so no retry is due.
-    /// `aegis-updates doctor` reports a missing unit.
+    /// No prompt retry is needed: the stop unit exists, the host does not use one, or the creation has
+    /// failed. After a failure, `aegis-updates doctor` reports that the stop unit is missing.
     Settled,
     /// The database is starting or stopping, so a later attempt may succeed.
     Postponed,
@@ -58,8 +58,8 @@ pub fn exists(node: &str) -> bool {
     unit_file(node).exists()
 }
 
-/// Stops the unit, which removes it. Its `ExecStop=` runs, but exports nothing unless the database
-/// is stopping too.
+/// Removes the stop unit by stopping it, because systemd deletes a stopped transient unit. That runs the
+/// export command, but that command exports nothing unless the database is stopping too.
 pub async fn remove(node: &str) -> Result<(), ManagerError> {
     if !exists(node) {
         return Ok(());
@@ -80,8 +80,8 @@ impl StopUnit {
         }
     }
 
-    /// Removes the stop unit before a plan stops the database, because the plan makes its own export. The
-    /// removal runs in the background, so that the plan does not wait for it.
+    /// Removes the stop unit before a plan stops the database, because the plan exports the secrets itself.
+    /// The removal runs in the background, so that the plan does not wait for it.
     pub(super) fn disarm(&self) {
         let node = self.node.clone();
         tokio::spawn(async move {
@@ -91,14 +91,16 @@ impl StopUnit {
         });
     }
 
-    /// Creates the stop unit for the database's `process`, unless a current one exists or an attempt has
-    /// failed within `RETRY_DELAY`.
+    /// Creates the stop unit for the database's `process`. Does nothing if a stop unit with the right
+    /// settings exists, or if an attempt has failed within the last `RETRY_DELAY`.
     pub(super) async fn arm(&self, process: ProcessIdentity) -> Arming {
         let mut failed_at = self.failed_at.lock().await;
         if failed_at.is_some_and(|it| it.elapsed() < RETRY_DELAY) {
             return Arming::Settled;
         }
         let owners = OwningUnits::of(process.pid);
+        // If the process has exited, `owners` may be an error, or the units of a process that reuses the
+        // PID.
         if !process.is_running() {
             return Arming::Postponed;
         }
@@ -116,8 +118,8 @@ impl StopUnit {
     ) -> Result<Arming, ManagerError> {
         let owners = owners?;
         let units = owners.names().join(" ");
-        // The description includes a digest of the settings, which shows whether an existing unit
-        // is current.
+        // The description includes a digest of the settings. If the existing stop unit has the same
+        // description, it has the same settings and can stay.
         let settings =
             Digest::of(format!("{:?}", (&units, &self.prefix, &self.export)).as_bytes()).short();
         let description = format!(
@@ -149,6 +151,8 @@ impl StopUnit {
         command
             .args(words)
             .args(properties.map(|it| format!("--property={it}")));
+        // The unit's start command is `true`. It exits at once, and `--remain-after-exit` keeps the unit
+        // active.
         command.args([
             "--service-type=oneshot",
             "--remain-after-exit",

@@ -1,9 +1,13 @@
 //! Records which *models* (kinds of data, such as `sql`) have records in a database that runs
 //! without a data directory. Such data is *volatile*: any restart erases it.
 //!
-//! After a crash, nothing is left to count. The host therefore counts while the process runs, and
-//! stores the result in the *carry*, its record of the *holder* (the process that has the data).
-//! Once that process is gone, the host reports those models as lost.
+//! After a crash, nothing is left to count. The host therefore counts while the process runs, and stores
+//! the names of the models that have records. Once that process is gone, the host reports those models as
+//! lost.
+//!
+//! The names are stored in the `Carry`, the host's durable record of what the database holds only in
+//! memory. The carry's `holder` is the process that has that data, and `holder.volatile()` returns the
+//! names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,19 +30,19 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(60);
 /// counting a large database adds little load.
 const COUNT_PAUSE_FACTOR: u32 = 100;
 
-/// Schedules the counts of one process of a database without a data directory. It counts once per
-/// `COUNT_INTERVAL` at most, unless `totals` change.
+/// Schedules the counts for one database process. A count is due after `COUNT_INTERVAL` or more, and at
+/// once if the `totals` change.
 #[derive(Default)]
 pub(super) struct VolatileWatch {
     next_count: Option<Instant>,
-    /// The numbers of keys, documents, rows, secrets and transit keys at the last count. They are cheap
-    /// to read, so a change in them triggers a count at once.
+    /// The numbers of keys, documents, rows, secrets and transit (encryption) keys at the last count. They
+    /// are much cheaper to read than a count of every model.
     totals: Option<[u64; 5]>,
 }
 
-/// Counts the running database, and returns the models whose records a restart would erase. If the
-/// daemon cannot log in, it returns the models that may have records. Returns `None` after any other
-/// failure.
+/// Counts the running database, and returns the models whose records a restart would erase. If the daemon
+/// cannot log in, it returns the models that may have records. Returns `None` after any other failure.
+/// `launch` has the arguments and the environment with which the database was started.
 pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSet<String>> {
     // Only the presence of records matters, so the count needs no earlier results and no files.
     let context = Context {
@@ -65,8 +69,9 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
             }
             Some(models)
         }
-        // Without a login nothing can be counted, so assume records in every model that all Aegis
-        // versions have. `added_models` are left out, because this database may not have them.
+        // Without a login nothing can be counted, so assume records in every model that all Aegis versions
+        // have: the models that normally have files, and the vault of secrets (`models_in_memory`).
+        // `added_models` exist only in later versions or by configuration, so this database may lack them.
         Err(why) if why.is_login() => {
             let stored: BTreeSet<_> = adapter.model_files().into_keys().collect();
             Some(&(&stored - &adapter.added_models()) | &adapter.models_in_memory())
@@ -76,8 +81,9 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
 }
 
 impl VolatileWatch {
-    /// Counts the database if a count is due, and stores in the carry which models have records.
-    /// `state` is the caller's earlier snapshot of `state_file`, which is not locked during the count.
+    /// Counts the database if a count is due, and stores in the carry which models have records. If the
+    /// database has secrets, this also records their names. `state` is what the caller last read from
+    /// `state_file`. That file is not locked during the count, so it may have changed since.
     pub(crate) async fn update(
         &mut self,
         site: &Site,
@@ -90,9 +96,9 @@ impl VolatileWatch {
             return Ok(());
         };
         let in_memory = site.adapter.models_in_memory();
-        // `in_memory` are the models, such as the secrets, that the host can export from the process.
-        // The totals serve to notice the first record in any other model quickly. Once there is one,
-        // every restart is reported as a loss anyway, so the totals are no longer read.
+        // `in_memory` contains only the vault, whose secrets the host can export before a restart. The
+        // first record in any other model makes a restart lose data, so the host reads the totals on every
+        // call to notice that record quickly. Once such a record is known, the routine counts are enough.
         let totals = match holder.volatile().is_subset(&in_memory) {
             true => site.adapter.as_aegis()?.totals().await,
             false => None,
@@ -103,8 +109,8 @@ impl VolatileWatch {
         let models = models(&site.adapter, launch).await;
         self.next_count = Some(began + COUNT_INTERVAL.max(began.elapsed() * COUNT_PAUSE_FACTOR));
         let mut current = state_file.lock().await?;
-        // Discard the count if the process has exited meanwhile. The response may have come from
-        // its empty successor, and would erase the record of what was lost.
+        // Discard the count if the process has exited meanwhile. A new, empty process may have responded,
+        // and storing its count would erase the list of the models that the exit has lost.
         let process = running_holder(current.records.carry());
         let is_same = process.is_some() && process == running_holder(carry);
         let Some(models) = models.filter(|_| is_same) else {

@@ -1,11 +1,12 @@
 //! Loads, locks and saves `standby.json`, the record of a watch.
 //!
-//! A *watch* is the period, about as long as a plan, in which `Standby` checks that this node misses none
-//! of the writes that its peers replicate to it. While the database is down, a helper process (the
-//! *listener*) stores those writes for a later replay. `Standby` regularly takes a *sample*, which notes
-//! whether the database and the listener are running. An *outage* is a period in which neither received
-//! the writes. It is reported as a *possible loss*, unless a *review* against the peers proves it
-//! harmless.
+//! `Standby` is the component that checks that this node misses none of the writes that its peers replicate
+//! to it. A *watch* is one period of such checking, and lasts about as long as a plan. While the database
+//! is down, a helper process (the *listener*) stores the writes, and later *replays* them to the database.
+//!
+//! During a watch, `Standby` regularly takes a *sample*, which notes whether the database and the listener
+//! are running. An *outage* is a period in which neither of them received the writes. It is reported as a
+//! *possible loss*, unless a *review* (a comparison with the peers) proves that no write was missed.
 //!
 //! | The file | The loaded record |
 //! |---|---|
@@ -13,8 +14,9 @@
 //! | Is missing | Is empty |
 //! | Is damaged | Is empty, with a possible loss if peers replicate to the node |
 //!
-//! The record is separate from the other state of the data checks, because a rehearsal can hold that
-//! state's lock (`StateGuard`) for minutes. A caller that needs both locks takes the `StateGuard` first.
+//! The rest of the host's state about its data is in `State`, which has its own file and lock
+//! (`StateGuard`). The record is kept apart because a rehearsal can hold that lock for minutes. A caller
+//! that needs both locks takes the `StateGuard` first.
 
 use std::ops::{Deref, DerefMut};
 
@@ -42,8 +44,9 @@ const FILE: &str = "standby.json";
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
-    /// The listener's settings, and how the tables differed from the peers' when the watch began. `None`
-    /// unless a watch is in progress.
+    /// The listener's settings, and by how many rows each table differed from the peers' when the watch
+    /// began. Only a later change in those differences shows missed writes. `None` unless a watch is in
+    /// progress.
     #[serde(rename = "watched")]
     pub(super) coverage: Option<Coverage>,
     /// A listener has run during this watch, so it is started again if it exits.
@@ -52,14 +55,14 @@ pub(crate) struct Record {
     /// The last plan that stopped the database.
     pub restarted_by: Option<PlanId>,
     /// The operator has accepted the loss of replicated writes. During a watch, this is copied from the
-    /// active plan. It keeps its last value until `end_watch`, to cover losses that are found after the
-    /// plan.
+    /// active plan. It keeps its value after the plan has ended, until `end_watch`, because a loss may be
+    /// found only then.
     pub(super) accepts_loss: bool,
     /// Compares successive samples, to find outages.
     #[serde(rename = "watch")]
     pub(super) outage_detector: Watch,
-    /// The messages for the operator that the next replay reports. Their texts are stored here and their
-    /// kinds in `note_kinds`; `findings` joins the two lists.
+    /// The texts of the *findings*, the messages that the operator is shown after the next replay.
+    /// `note_kinds` has the kind of each one, and `findings` joins the two lists.
     notes: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     note_kinds: Vec<FindingKind>,
@@ -71,15 +74,15 @@ pub(crate) struct Record {
     /// `plan` is an operator's drain of a node, and not an update.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_drain: bool,
-    /// The final sample was taken after `plan` had ended. No later outage is attributed to that plan.
+    /// A sample was taken after `plan` had ended, so no later outage is attributed to that plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_last_sample: bool,
-    /// The plan and the first outage that caused the unreported loss. It is cleared if anything other
-    /// than an outage also causes a loss, because proving the outage harmless then no longer rules the
-    /// loss out.
+    /// The first outage behind the possible loss in `unreported`, and the plan during which it occurred. If
+    /// that outage proves harmless, the loss is withdrawn. This field is therefore cleared if the loss
+    /// gains a cause other than an outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
-    /// The digests of the peers' SQL at a time when the node had all of their writes.
+    /// The digests of the peers' SQL data, from a time when this node had all of the peers' writes.
     #[serde(skip_serializing_if = "SqlDigests::is_empty")]
     pub(super) peer_digests: SqlDigests,
     /// The state of the review, from the start of an outage until it is over and has a verdict.
@@ -122,16 +125,18 @@ pub(crate) struct Cache {
     pub(super) listener_respawned_at: Option<Instant>,
     /// When the last sample was taken.
     pub(super) sample_unix_ms: Option<u64>,
-    /// When the previous daemon process took its last sample. A boot after that time shows a reboot.
+    /// When the previous daemon process took its last sample. A later boot time shows that the host has
+    /// rebooted since the sample.
     pub(super) earlier_sample_unix_ms: Option<u64>,
-    /// The host has rebooted, and a peer may have served while this database was down. The outage can
-    /// then not be dismissed on the grounds that every peer was down too.
+    /// An outage that a reboot causes is harmless if every peer was down too, because no peer could then
+    /// send a write. This flag rules that case out: a peer may have served while this database was down.
     pub(super) was_peer_alone: bool,
-    /// The part of the listener's report of lost writes that was already added to the record. It keeps
-    /// those losses from being added twice before the report is cleared.
+    /// After a replay, the listener leaves a report of the writes that were lost. The daemon adds that
+    /// report to the record, and then clears it. This field is the report as it was last added. If clearing
+    /// fails, the next attempt adds only what is new, so that no loss is counted twice.
     ///
-    /// It is not stored, because after a crash a stale value would hide the next report's losses. A
-    /// daemon that is killed before it clears a report therefore counts that report again.
+    /// The field is not saved, because a stale value after a crash would hide the losses in the next
+    /// report. A daemon that is killed before it clears a report therefore counts that report again.
     pub(super) collected: Report,
     /// The timers of the review.
     pub(super) waits: Waits,
@@ -146,8 +151,9 @@ pub(crate) struct RecordGuard<'a> {
 }
 
 impl Standby {
-    /// Locks the record, and loads it on first use. During a watch, it also copies the active plan's ID,
-    /// kind and `accepts_loss` into the record, so that each loss is recorded under that plan's consent.
+    /// Locks the record, and loads it on first use. During a watch, it also updates `plan`, `is_drain` and
+    /// `accepts_loss` from the active plan, so that the caller knows whether the operator has accepted a
+    /// loss.
     pub(in crate::protection) async fn lock_record(&self) -> Result<RecordGuard<'_>, DataError> {
         let mut cache = self.record.lock().await;
         if cache.stored.is_none() {
@@ -178,19 +184,21 @@ impl Standby {
         // A damaged record must not keep the node from returning to rotation.
         let read =
             read.inspect_err(|error| tracing::warn!(%error, "ignoring the standby's record"));
+        // `state.replicates` means that peers replicate to this node.
         let may_hide_loss = read.is_err() && state.replicates;
         let mut record = read.ok().flatten().unwrap_or_default();
         let stored = Some(serde_json::json!(record));
         if may_hide_loss {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
-        // The daemon renews the listener's lease, a timestamp on disk, whenever it samples. The last
-        // renewal therefore dates the previous daemon's last sample. That time is not used during a
-        // planned restart, in which every outage is attributed to the plan.
+        // Whenever the daemon takes a sample, it also renews a timestamp on disk for the listener. That
+        // timestamp therefore shows when the previous daemon process took its last sample. It is ignored
+        // while a plan is restarting the database (`restart_coverage` is set), because every outage is then
+        // attributed to the plan.
         let renewed = self.site.control().last_renewal_unix_ms();
         let sample_unix_ms = renewed.filter(|_| state.restart_coverage.is_none());
-        // A planned restart always has a watch and a listener. Take both facts from the restart's own
-        // state, because this record may have been damaged or missing.
+        // While a plan restarts the database, a watch is always in progress and a listener has run. Restore
+        // both facts from `state`, because `standby.json` may have been damaged or missing.
         if state.restart_coverage.is_some() {
             (record.coverage, record.has_listener_run) = (state.restart_coverage, true);
         }

@@ -4,9 +4,9 @@
 //! Aegis rewrites the vault's whole file for each secret that is written, so the time depends on
 //! the number and the sizes of the secrets. The estimate has three steps:
 //!
-//! 1. The host measures the live vault, and `VaultSize` estimates the size of each secret from
-//!    that.
-//! 2. A test database is sent dummy values of the first few sizes, and those writes are timed.
+//! 1. The host measures the live vault: the size of its file, and the sizes of some of the secrets (the
+//!    *sample*). From those, `VaultSize` estimates the size of every secret's value.
+//! 2. The host writes dummy values of the first few sizes to a test database, and times those writes.
 //! 3. `extrapolate_writes` extends those times to all the secrets.
 
 use std::time::Duration;
@@ -18,8 +18,8 @@ const RECORD_BYTES: u64 = 100;
 /// The average space that one byte of a value takes in the file, which stores it as a JSON number
 /// and a comma.
 const STORED_BYTES_PER_BYTE: f64 = 3.57;
-/// How far the total size that `VaultSize::sample` implies may differ from the total that the file
-/// implies. A tenth of the file's total is allowed instead, if that is more.
+/// The sample and the file's size each give an estimate of the values' total size. The two may differ by
+/// this much, or by a tenth of the file's estimate if that is more.
 const SAMPLE_ERROR_BYTES: u64 = 1 << 20;
 /// Values of at least this size are timed as a group of their own.
 const LARGE_VALUE_BYTES: u64 = 64 << 10;
@@ -46,9 +46,9 @@ impl VaultSize {
 
     /// Whether the sample contradicts the file's size, so that a larger sample is needed.
     ///
-    /// Either the sample has too few or too many of the large secrets, or the file holds old versions.
-    /// The file's size cannot replace a good sample, because the import's time grows with the square of
-    /// the number of large secrets.
+    /// A contradiction means that large secrets are too rare or too common in the sample, or that the file
+    /// holds old versions. The total size alone is not enough for an estimate. Each write rewrites all
+    /// earlier secrets, so the same bytes take far longer to import as many large secrets than as one.
     pub fn is_sample_misleading(&self) -> bool {
         let scaled_sum = self.sample.iter().sum::<u64>() * self.secrets;
         let total_by_sample = scaled_sum.checked_div(self.sample.len() as u64);
@@ -58,9 +58,9 @@ impl VaultSize {
         by_sample.abs_diff(by_file) > SAMPLE_ERROR_BYTES.max(by_file / 10)
     }
 
-    /// Returns the sizes of the small values, and then those of the large ones. Each group is timed
-    /// separately, because writes to a small vault say little about one that is a hundred times
-    /// larger.
+    /// Returns the estimated sizes in two groups: the small values, and the large ones. The host times each
+    /// group separately, because the large values can make the file a hundred times larger, and writes to a
+    /// small file predict little about writes to such a file.
     pub fn import_groups(&self) -> [Vec<u64>; 2] {
         let sizes = self.value_sizes().into_iter();
         sizes.partition(|size| *size < LARGE_VALUE_BYTES).into()
@@ -69,10 +69,10 @@ impl VaultSize {
     /// Estimates the size of each value, in the order of the import, which starts with the
     /// smallest.
     ///
-    /// A complete sample gives the sizes directly. A partial one gives their distribution, and the
-    /// file gives their total. Any bytes that the sample does not explain are either a few large
-    /// secrets, which are imported last, or old versions, which are not imported. They are added to
-    /// the last value, so that they slow down only one write.
+    /// If the sample covers every secret, it gives the sizes directly. Otherwise it gives their
+    /// distribution, and the file gives their total. The total may exceed what the sample explains. The
+    /// excess is either a few large secrets, which are imported last, or old versions, which are not
+    /// imported. In neither case does it slow down the earlier writes, so it is added to the last value.
     pub(crate) fn value_sizes(&self) -> Vec<u64> {
         let is_partial = (self.sample.len() as u64) < self.secrets;
         let total = self.value_bytes().filter(|_| is_partial);
@@ -100,12 +100,13 @@ impl VaultSize {
     }
 }
 
-/// Returns the time to write values of these `sizes`. Here, `sample` holds the measured times of the
-/// first writes. A single time shows no growth, so it is used for every write.
+/// Returns the time to write values of these `sizes` in order. The parameter `sample` is unrelated to
+/// `VaultSize::sample`: it holds the measured times of the first writes. If only one write was measured,
+/// every write is assumed to take that long.
 ///
-/// The time of a write grows linearly with the size of the vault, so this fits a line and sums it over
-/// all writes. The line goes through the medians of the sample's two halves, so that one stalled write
-/// does not tilt it.
+/// The time of a write grows linearly with the size of the vault, so this fits a line and sums it over all
+/// writes. The line goes through the medians of the earlier and the later half of the measured times, so
+/// that one stalled write does not tilt it.
 pub fn extrapolate_writes(sample: &[Duration], sizes: &[u64]) -> Duration {
     if sample.len() >= sizes.len() {
         return sample.iter().sum();

@@ -1,14 +1,14 @@
 //! Decides which copies of the data directory to delete after a successful restart.
 //!
-//! The host copies a node's files before each start, and labels the copy with the binary that wrote
-//! them. A rollback to that binary restores from it. A copy also holds records that users have since
-//! erased, so it is kept only while it has a use.
+//! The host copies a node's files before each start, and labels the copy with the binary that wrote them. A
+//! rollback to that binary restores files from the copy. But a copy still holds any records that users have
+//! erased since it was made, so the host keeps it only while it has a use.
 //!
 //! A copy's `CopyKind` is the reason for which it was made:
 //!
-//! - `BeforeUpdate`: the normal copy before an update or a restart. A rollback restores single kinds of
-//!   data from it.
-//! - `WholeDirectory`: the copy of `roll --back-up-data`. A rollback restores all of it.
+//! - `BeforeUpdate`: the normal copy before an update or a restart. A rollback restores from it only the
+//!   kinds of data that need restoring, such as the documents.
+//! - `WholeDirectory`: the copy that `roll --back-up-data` makes. A rollback restores all of it.
 //! - `Replaced`: the files as they were just before a restore overwrote them.
 
 use std::collections::BTreeSet;
@@ -35,10 +35,11 @@ pub(crate) struct Reachable {
 /// - Every copy in `retained`. The host has set those aside, because they may hold records that the node
 ///   lacks.
 /// - The newest `Replaced` copy, with which an operator can undo the last restore.
-/// - The newest `BeforeUpdate` copy that the running binary wrote.
-/// - Up to two copies for the rollback target, and for each of the `BINARIES_KEPT` latest binaries other
-///   than the running one: its newest `WholeDirectory` copy, and its newest copy of another kind. After an
-///   irreversible update, none of these stay.
+/// - The newest `BeforeUpdate` copy that the running binary wrote. An operator can restore it with
+///   `restart --restore-copy`.
+/// - The copies that a rollback may need, unless the update was irreversible. They belong to the rollback
+///   target, and to the `BINARIES_KEPT` latest binaries other than the running one. Each of those binaries
+///   keeps its newest `WholeDirectory` copy and its newest other copy (normally `BeforeUpdate`).
 pub(crate) fn unusable(
     copies: &[CopyInfo],
     reachable: Reachable,
@@ -66,7 +67,7 @@ pub(crate) fn unusable(
                 is_wanted && kept.insert((binary, kind == CopyKind::WholeDirectory))
             }
             // No rollback can use this copy: the running binary wrote it, the update was irreversible, or
-            // its binary is unknown. Keep only the running binary's newest, for `restart --restore-copy`.
+            // its binary is unknown. Of these copies, keep only the running binary's newest.
             _ => newest_of_running.is_some_and(|newest| newest.id == copy.id),
         };
         if !is_usable && !retained.contains_key(&copy.id) {

@@ -1,18 +1,21 @@
 //! Checks the real data directory for losses that record counts cannot show.
 //!
-//! The host counts the *models* (kinds of data) that it knows. The *other files* belong to none of them,
-//! such as a write-ahead log that a later release has introduced. They were first judged in a *trial*, a run
-//! of the binaries on a scratch copy. But a trial cannot see what the running database saves only at its
-//! stop, so they are judged again:
+//! The host counts the records of each *model* (kind of data) that it knows. The *other files* belong to no
+//! such model. An example is a write-ahead log that a later release has introduced.
+//!
+//! Before a restart, the host looks for losses in a *trial*, a run of the binaries on a scratch copy of the
+//! data. But that copy lacks whatever the running database saves only when it stops. This module therefore
+//! checks the real files during the restart:
 //!
 //! | When | Check | Finds |
 //! |---|---|---|
-//! | After the stop | `has_unseen_records` | Data that the stop has saved, and that the old binary may not support |
+//! | After the stop | `has_unseen_records` | Newly saved records that a rollback's binary may not support |
 //! | After the stop | `check_after_stop` | The other files that a rollback or a restore would lose |
 //! | After the start | `check_after_start` | The other files that an update has emptied |
 //!
-//! The *origin* is the state before the restart: the last verified binary, its record counts, and the
-//! copy of its files. A *fence* is a period in which clients are shut out.
+//! The *origin* is the state before the restart: the last verified binary, its record counts, and the copy
+//! of its files. A *fence* is a period in which clients are shut out. `Step` runs one step of the restart,
+//! and `Check` compares the data after the start.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -30,16 +33,17 @@ use crate::data::evidence::{collapsed, filled_entries};
 use crate::data::records::Restart;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Whether the decision about which files the rollback to `binary` restores, made before the stop,
-    /// must be made again.
+    /// Whether the stop has saved records that the host did not know of when it decided which files the
+    /// rollback to `binary` restores. If so, the caller must make that decision again.
     ///
-    /// Later database versions introduced the models in `Layout::in_other_files`, so the old binary may
-    /// not support them. If the running database could not be counted, the decision did not see the
-    /// records of these models that were still unsaved. The stop has saved them now. The decision is
-    /// therefore out of date if the files of these models differ from the copy that was made before the
-    /// update.
+    /// This concerns the models in `Layout::in_other_files`. Only later database versions have them, so a
+    /// rollback may lose their records. The host normally finds those records by counting the running
+    /// database. If that count failed, the host could not see records that were not on disk yet. This
+    /// function then compares the files of those models with the copy from before the update that is being
+    /// rolled back, and takes any difference for such records.
     pub(super) async fn has_unseen_records(&mut self, binary: Digest) -> Result<bool, DataError> {
-        // `Planned` means that no binary has started since the origin stopped.
+        // `Planned` means that this restart has not started a binary yet, so the files are as the stop left
+        // them.
         let Some(restart @ Restart::Planned(_)) = self.records.restart() else {
             return Ok(false);
         };
@@ -57,9 +61,10 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Checks a rollback or a `--restore-copy` against the files that the stopped database has left.
-    /// `start` is the earlier decision about what to restore. Returns it with any further restores, or
-    /// refuses the start if other files would be lost.
+    /// Checks that a rollback or a `--restore-copy` loses none of the other files that the stopped database
+    /// has left. `start` is the decision, made before the stop, about which files to restore from a copy.
+    /// Returns that decision with any further restores added, or an `Objection` if other files would be
+    /// lost.
     pub(super) async fn check_after_stop(
         &mut self,
         task: &DataTask,
@@ -82,11 +87,13 @@ impl<H: DataHost> Check<'_, H> {
     /// Returns the loss of the other files that an update has emptied or deleted. `collapsed` finds them
     /// by comparing two listings of the files.
     ///
-    /// If the fence has been up since the origin's copy was made, this also records the current listing
-    /// as a *baseline*: content that the new release wrote without any client. A later rollback may
-    /// discard that content, because no client's data is in it.
+    /// As a side effect, this may record the current listing as a *baseline*: content that the new release
+    /// wrote on its own, and that a later rollback may therefore discard. It does so only if the fence has
+    /// been up since the origin's copy was made, which proves that no client wrote any of that content.
     pub(super) async fn check_after_start(&mut self) -> Result<Option<Loss>, DataError> {
         let restart = self.restart;
+        // Skip a plain restart or a rollback, and a start that replaces the files with a `--back-up-data`
+        // copy.
         if !restart.is_update(self.binary) || restart.restores_backup() {
             return Ok(None);
         }
@@ -99,10 +106,11 @@ impl<H: DataHost> Check<'_, H> {
         let mut now = self.host.other_files(&Files::Live).await?;
         let mut lost = collapsed(&before, &now);
 
-        // Some releases empty a file only when they stop, which only a trial that also stops them can
-        // show. `covered` lists the files and directories that earlier trials found safe for these two
-        // binaries. Another trial is due if the copy has content in any other. A trial also confirms a
-        // suspected loss.
+        // Some releases empty a file only when they stop. The live files cannot show that yet, but a trial
+        // that starts and stops both binaries can. `covered` lists the top-level files and directories that
+        // an earlier trial found safe for these two binaries. A new trial is due if the copy has content
+        // outside that list. A trial also runs if `lost` is not empty, to confirm that the new release is
+        // the cause.
         let covered = self.records.file_history().cleared(binaries);
         let is_trial_due = !filled_entries(&before).is_subset(&covered)
             && !restart.policy_for(self.binary).skip_rehearsal;

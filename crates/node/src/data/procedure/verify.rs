@@ -7,7 +7,8 @@
 //! keep on this host.
 //!
 //! The database holds its secrets only in memory. The host *exported* them before the stop, and this step
-//! *imports* them into the new process. Outside a restart, `catch_up` retries an import that has failed.
+//! *imports* them into the new process. If an import is still due after the restart, the daemon retries it
+//! with `catch_up`.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Amount, DataError, Finding, Loss, Objection, Reading, Storage};
@@ -20,9 +21,10 @@ use super::step::Step;
 use crate::data::decision::Verdict;
 use crate::data::records::Restart;
 
-/// Verifies the restarted database, and returns the findings if the node may serve. There are two
-/// fallbacks if the comparison cannot be completed: it is repeated without the origin's copy if that copy
-/// is gone, and in some cases the node may serve without a comparison.
+/// Verifies the restarted database, and returns the findings if the node may serve.
+///
+/// If the comparison cannot be completed, there are two fallbacks. If the origin's copy has disappeared,
+/// the comparison is repeated without it. Failing that, `serve_unchecked` may let the node serve anyway.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     let mut result = attempt(host).await;
     let has_failed = matches!(result, Err(Objection::Failed(DataError::Failed { .. })));
@@ -40,7 +42,8 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection>
     }
 }
 
-/// Forgets the losses that `verify` returned, once the ledger has them.
+/// Forgets the losses that `verify` returned. The host calls this once its ledger has stored them. Until
+/// then they stay in `records.unreported()`, so that a crash of the daemon cannot drop them.
 pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     if !records.confirm_reported() {
@@ -49,7 +52,7 @@ pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), DataError>
     host.store(&records).await
 }
 
-/// Returns `Objection::Failed` if the comparison could not be completed.
+/// Runs `Step::verify` once. Returns `Objection::Failed` if the comparison could not be completed.
 async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     Step::load(host).await?.verify().await
 }
@@ -92,9 +95,9 @@ impl<H: DataHost> Step<'_, H> {
         if was_never_stopped {
             return Ok(self.withdraw(&restart, binary).await?);
         }
-        // If an earlier attempt found records missing, do not count again: newly written records could
-        // hide the loss. The exception is a model whose API requests failed, because its records may
-        // still be there.
+        // If an earlier attempt found records missing, do not count again: newly written records could hide
+        // the loss. Count again only if the database had merely refused the requests for the missing models
+        // (`lacks_only_access`), because their records may still be there.
         if !restart.lacks_only_access() {
             return Err(Objection::Missing(restart.missing().to_vec()));
         }
@@ -109,8 +112,9 @@ impl<H: DataHost> Step<'_, H> {
             .await?)
     }
 
-    /// Returns again the losses of a restart that has already ended. The daemon may have been killed
-    /// before its ledger had them. Also imports any exported secrets whose import is still due.
+    /// Handles a call after the restart has already ended. Returns that restart's unreported losses again,
+    /// because the daemon may have been killed before its ledger stored them. Also imports any exported
+    /// secrets whose import is still due.
     async fn repeat_result(&mut self) -> Vec<Finding> {
         if !self.records.carry().export().is_empty() {
             // A failure is ignored, because the daemon calls `catch_up` again later.
@@ -119,14 +123,15 @@ impl<H: DataHost> Step<'_, H> {
         self.records.unreported().to_vec()
     }
 
-    /// Returns the running binary. Fails if there is none, or its files are in no state to be compared.
+    /// Returns the running binary. Fails if no database is running, or if a restore of its files was
+    /// interrupted.
     async fn find_started_binary(&mut self, restart: &Restart) -> Result<Digest, DataError> {
         let Process::Running(binary) = self.host.observe_process().await? else {
             let detail = "it is not running".to_owned();
             return Err(DataError::NoResponse { detail });
         };
-        // An interrupted restore has left a mix of old and new files. If they passed, the node would
-        // serve from them, and the copy that can repair them would be deleted.
+        // An interrupted restore has left a mix of old and new files. If that mix passed the comparison,
+        // the node would serve from it, and the copy that can repair it would be deleted.
         if restart.is_half_restored() {
             let why =
                 "it was started during the restore of its data directory; repeat the rollback";
@@ -135,27 +140,28 @@ impl<H: DataHost> Step<'_, H> {
         Ok(binary)
     }
 
-    /// Ends a restart that was given up before its stop, and so has nothing to compare.
+    /// Ends a restart that was abandoned before it stopped the database, so there is nothing to compare.
+    /// Returns any losses that are still unreported.
     async fn withdraw(
         &mut self,
         restart: &Restart,
         binary: Digest,
     ) -> Result<Vec<Finding>, DataError> {
         self.records.drop_restart();
-        // The process may have crashed meanwhile, and its successor then needs the secrets. `catch_up`
-        // retries the import if it fails here.
+        // The database may have crashed and come back meanwhile, and the new process then needs the
+        // exported secrets. `catch_up` retries the import if it fails here.
         let _ = self.import(binary).await;
         self.store().await?;
-        // Data that was converted for an older binary is no longer needed, because that binary never
-        // started.
+        // A rollback may have prepared a copy of the data in a format that the older binary can read. That
+        // binary never started, so the converted copy is not needed.
         if restart.task().may_convert() {
             self.delete_conversions().await;
         }
         Ok(self.records.unreported().to_vec())
     }
 
-    /// Imports what the old process held only in memory. If the database refuses the secrets and no
-    /// operator has accepted their loss, returns them as missing.
+    /// Imports the exported secrets into the new process. If the database refuses them, returns them as
+    /// missing. If there were none, or an operator has accepted their loss, a refusal only adds a finding.
     async fn import_memory(
         &mut self,
         restart: &Restart,
@@ -196,8 +202,9 @@ impl<H: DataHost> Step<'_, H> {
         };
         let (mut verdict, reading) = check.compare().await?;
         verdict.missing.extend(not_imported);
-        // A sealed (locked) vault may be excused, because an operator can unseal it only once clients are
-        // let in.
+        // A sealed (locked) vault refuses the secrets, so they are listed as missing. `excuse_sealed`
+        // removes that loss unless the new release may have caused the seal. An operator can unseal the
+        // vault only once clients are let in, so the node must be allowed to serve.
         check.excuse_sealed(&mut verdict).await?;
         if let Some(loss) = check.check_after_start().await? {
             match restart.policy_for(binary).accepts(OTHER_FILES) {
@@ -219,8 +226,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Objection::Missing(missing))
     }
 
-    /// Completes the comparison's `findings` with the secrets and records that earlier exits and crashes
-    /// have lost. Also keeps the copies that still have any lost records.
+    /// Adds to the comparison's `findings` what earlier exits and crashes of the database have lost, and a
+    /// note if the database has no data directory. Also protects the origin's copy from deletion if that
+    /// copy holds records that the database has lost.
     fn complete_findings(
         &mut self,
         restart: &Restart,
@@ -273,9 +281,10 @@ impl<H: DataHost> Step<'_, H> {
         };
         let is_update =
             !restart.task().is_rollback && restart.task().target != restart.origin().binary;
-        // A model that was restored from another copy is compared with that copy, so no finding shows the
-        // newer records that the restore has discarded. If the operator has accepted such a loss, the
-        // origin's copy may be the only place that has them.
+        // A restart can restore a model from a copy other than the origin's, which discards the model's
+        // newer records. No finding shows that loss, because the model is then compared with the restored
+        // copy. If the operator has accepted the loss of data on disk, keep the origin's copy, which may be
+        // the only place that has those records.
         let restores_other_copy = restart.restores().iter().any(|it| it.copy != *copy);
         let accepts_stored_loss = !restart.task().policy.accept_loss.is_subset(&in_memory);
         if restores_other_copy && accepts_stored_loss && !is_update {
@@ -286,8 +295,9 @@ impl<H: DataHost> Step<'_, H> {
                 Finding::Lost(lost) if !in_memory.contains(&lost.model) => {
                     self.records.retain_lost(copy);
                 }
-                // After an update this is needless, because the origin's copy stays anyway for the
-                // rollback. Unsaved records are in no copy.
+                // Keep the copy for a limited time after these losses, with two exceptions. After an
+                // update, the origin's copy stays anyway for a rollback. And records that were never saved
+                // are not in the copy.
                 Finding::Accepted(loss) | Finding::FewerRecords(loss)
                     if !in_memory.contains(&loss.model) && !loss.is_unsaved() && !is_update =>
                 {
