@@ -1,10 +1,12 @@
 //! Decides whether a database starts with an operator's edited settings or with the previous ones.
 //!
 //! An *edit* is a change to the database's arguments or environment that a plan applies with its restart.
-//! If that restart fails, the rollback should undo the edit too. That is safe only if no client has written
-//! with the new settings. A `Fence` identifies a period in which the host shuts all clients out. If the
-//! fence at the rollback is still the one under which the edit was applied, it is *unbroken*, and no client
-//! has written.
+//! If that restart fails, the rollback should restore the previous settings too. That is safe only if no
+//! client has written with the edited ones. For example, if the edit changed the data directory, returning
+//! to the previous directory would leave those writes behind.
+//!
+//! A `Fence` identifies a period in which the host shuts all clients out. If the fence at the rollback is
+//! still the one under which the edit was applied, it is *unbroken*, and no client has written.
 //!
 //! ```text
 //! Staged -> Applied -> Kept          clients have had access
@@ -26,18 +28,18 @@ pub enum EditPhase {
     /// The edit is not applied, so the database has its previous settings. The plan's restart ends this
     /// phase.
     Staged,
-    /// The edit was applied under this fence, or `None` if clients were not shut out. This phase ends when
-    /// the database serves clients or is rolled back.
+    /// The edit is applied. `fence` is the fence at that time, or `None` if clients were not shut out. This
+    /// phase ends when the database serves clients or is rolled back.
     Applied { fence: Option<Fence> },
     /// A rollback is restoring the previous settings. The phase returns to `Staged` once the database
     /// serves.
     Restoring,
-    /// Clients may have written with the new settings. Reverting a passphrase or a data directory
-    /// would hide those writes, so a rollback keeps the edit.
+    /// Clients may have written with the edited settings. With the previous passphrase or data directory,
+    /// the database could not read those writes, so the edit stays even in a rollback.
     Kept,
 }
 
-/// What a restart means for an edit.
+/// Whether a restart applies an edit (`Forward`), or restores the previous settings if that is safe (`Back`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Direction {
@@ -51,9 +53,9 @@ pub enum Direction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Moment {
-    /// Just before a stop. Unless `stays_down`, the manager may start the next process at once.
+    /// Just before a stop. If `stays_down` is false, the manager may start the next process at once.
     Stop { stays_down: bool },
-    /// Just before a start. If `is_running`, a process already exists.
+    /// Just before a start. `is_running` is true if a database process already exists.
     Start { is_running: bool },
 }
 
@@ -64,9 +66,9 @@ impl Direction {
     ///
     /// - An edit is applied just before the start. If the manager may restart the database automatically,
     ///   the edit is applied before the stop as well, because the host does not control that start.
-    /// - An edit is undone only once no process runs. A stop can fail, and the old process would then keep
-    ///   running with the edited settings. If the fence ended, it would take writes that the undo would
-    ///   hide.
+    /// - The previous settings are restored only once no process runs. If they were restored before a stop
+    ///   that then failed, the process would keep running with the edited settings, and could accept writes
+    ///   once the fence ended. Its next start would use the previous settings, and could miss those writes.
     pub const fn is_due(self, moment: Moment) -> bool {
         match (self, moment) {
             (Self::Forward, Moment::Stop { stays_down }) => !stays_down,
@@ -112,7 +114,8 @@ impl EditPhase {
     }
 
     /// Returns the next phase once the restarted database is seen healthy. `fence` is the current fence,
-    /// and `None` means that clients have access.
+    /// and `None` means that clients have access. An applied edit is kept once clients may have written.
+    /// A rollback of the edit is complete once clients have access again.
     pub fn when_healthy(&self, fence: Option<&Fence>) -> Self {
         match self {
             Self::Applied { fence: then } if !is_unbroken(then.as_ref(), fence) => Self::Kept,

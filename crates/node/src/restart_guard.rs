@@ -1,15 +1,16 @@
-//! Decides whether a database that exited as the leader of its replication group may start again.
+//! Decides whether a database that exited as the leader of its replication group may start again. This is
+//! the database's own replication, and not the Raft cluster of the daemons.
 //!
 //! If the database has no elections, the former leader would lead again with whatever it last saved, and
 //! its followers would replace their newer data with that state. Before such a start, the host therefore
 //! probes the group's other members, the *peers*. It *holds* (blocks) the start while one of them may
-//! have data.
+//! have data, so that an operator can promote that peer first.
 
 /// What a probe found at another member of the group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerData {
-    /// The host refused the connection, so its database is not running.
+    /// The peer's machine refused the connection, so its database is not running.
     Down,
     /// The database runs, and has no data to lose.
     Empty,
@@ -27,8 +28,9 @@ pub enum PeerData {
 
 /// Whether the start must wait for an operator. `is_held` is true if the previous check held the start.
 ///
-/// A peer that is down does not begin a hold, so that a group that was down as a whole can start. It does
-/// not end a hold either, because it may return with its data.
+/// A peer that is down does not cause a hold, because otherwise a group whose members are all down could
+/// never start. If the start is already held, such a peer keeps it held, because the peer may return with
+/// its data.
 pub fn must_hold(peers: &[PeerData], is_held: bool) -> bool {
     peers.iter().any(|peer| match peer {
         PeerData::Empty => false,

@@ -24,8 +24,8 @@ use rustix::io::Errno;
 /// others hold no records.
 const IGNORED_ENTRIES: [&str; 4] = ["vault", "audit_logs", "staging", "tmp"];
 const TEMPORARY_SUFFIXES: [&str; 6] = [".tmp", ".temp", ".swp", ".lock", ".pid", "~"];
-/// Every Aegis version reads these files, and creates them when they are first needed. They are listed as
-/// `is_common`, which means that no particular release introduced them.
+/// Every Aegis version reads these files, and creates them when they are first needed. A rollback cannot
+/// lose their data, so they are marked `is_common`, and the data decision ignores them.
 const COMMON_FILES: [&str; 2] = ["settings.json", "breach_incidents.json"];
 /// The directory of old time-series points. It is inside a model's directory, but no record count covers
 /// it, so its files are listed as other files.
@@ -36,13 +36,14 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// Decides which paths of the data directory are other files.
 pub(crate) struct Scope {
-    /// The files and directories that belong to a model.
+    /// The files and directories that a model *claims*, because its records are stored in them.
     claimed: Vec<String>,
 }
 
 impl Scope {
-    /// Returns `None` for a database other than Aegis, whose files are not listed. The daemon may not
-    /// know which of them hold its data, and its storage engine may rewrite them at any time.
+    /// Returns the scope for the database of `adapter`. Returns `None` unless that is Aegis: the daemon
+    /// may not know which files hold another database's data, and its storage engine may rewrite them at
+    /// any time.
     pub(crate) fn of(adapter: &Adapter) -> Option<Self> {
         let claimed = adapter.model_files().into_values().flatten().collect();
         adapter.surveys_files().then_some(Self { claimed })
@@ -51,8 +52,8 @@ impl Scope {
     /// Whether `path`, which is relative to the data directory, is an other file or a directory of
     /// them.
     pub(crate) fn contains(&self, path: &Path) -> bool {
-        // A model's claim on `timeseries` does not cover `COLD_TIER`, unless the claim names that
-        // directory.
+        // A claim covers everything below its path, except that a claim on `timeseries` does not cover
+        // the subdirectory `COLD_TIER`.
         let is_claimed = |claim: &String| {
             path.starts_with(claim)
                 && (claim.starts_with(COLD_TIER) || !path.starts_with(COLD_TIER))
@@ -63,9 +64,9 @@ impl Scope {
             || TEMPORARY_SUFFIXES.iter().any(|it| name.ends_with(it)))
     }
 
-    /// Whether the top-level names in `directory` prove that it has no other file. The daemon then need
-    /// not start the root helper to list the files. An empty listing proves nothing, because the daemon's
-    /// sandbox may hide the directory.
+    /// Whether `directory` certainly has no other file, judging by its top-level entries and by whether
+    /// `COLD_TIER` exists. The daemon then need not start the root helper to list the files. A directory
+    /// that looks empty proves nothing, because the daemon's sandbox may hide its content.
     pub(crate) fn is_absent_from(&self, directory: &Path) -> bool {
         let entries = data_entries(directory, Path::new("")).unwrap_or_default();
         !entries.is_empty()
@@ -111,8 +112,8 @@ impl Scope {
     }
 }
 
-/// Describes one file. A *foreign* file is root's although the database runs as another user. No release
-/// can have created it, so it counts as common.
+/// Describes one file. The file is marked `is_common` if it is in `COMMON_FILES`, or if it is *foreign*:
+/// root owns it although the database runs as another user, so no release can have created it.
 fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<OtherFile, Error> {
     Ok(OtherFile {
         content: measure(data.open_file(path)?, metadata).map_err(io_context("read", path))?,
@@ -121,8 +122,9 @@ fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<Othe
     })
 }
 
-/// Describes a file's content. A large file is identified only by its first byte, its size and its
-/// modification time. A copy of the data directory preserves all three.
+/// Summarizes a file's content, so that two listings can be compared. A large file is identified only by
+/// its first byte, its size and its modification time. Copying preserves all three, so an unchanged file
+/// still matches its copy.
 fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
     let is_large = metadata.len() > READ_BYTES_MAX;
     let mut bytes = Vec::new();
@@ -139,7 +141,7 @@ fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
         _ => Content::of(&bytes),
     })
 }
-/// Observes which files are opened or replaced.
+/// Observes which files a process *touches*: opens, deletes, moves or replaces.
 pub(super) struct Watch {
     inotify: OwnedFd,
     /// The inotify watch of each file, by its path.
@@ -186,7 +188,8 @@ impl Watch {
     }
 }
 
-/// Lists the files after a trial's binary has exited, and marks those that it opened.
+/// Lists the other files after a trial's binary has exited. `was_opened` becomes true for each file that
+/// the binary touched or created, and stays `None` if `watch` is missing or has dropped events.
 pub(super) fn list_after_stop(
     scope: &Scope,
     data: &DataDir,

@@ -1,9 +1,10 @@
 //! The part of a trial that runs inside the sandbox.
 //!
-//! A *trial* shows what binaries would do to the data, without touching it. The parent process
-//! (`trial`) makes a scratch copy, and the sandbox mounts that over the data directory. Each *step*
-//! then starts one binary on the copy, counts the records that it finds, and stops it, so that the
-//! next binary reads what this one has saved. The trial ends at the first binary that fails.
+//! A *trial* shows what binaries would do to the data, without touching it. A `TrialJob` (the *job*) lists
+//! the binaries and the options. The parent process makes a scratch copy, and the sandbox mounts that over
+//! the data directory. Each *step* then starts one binary on the copy, counts the records that it finds,
+//! and stops it, so that the next binary reads what this one has saved. The trial ends at the first binary
+//! that fails.
 //!
 //! There are two kinds of failure. A binary that exits, hangs or serves no data is a result, and is
 //! recorded in the `TrialOutcome`. A `DataError` means that the trial itself could not be carried out.
@@ -107,8 +108,8 @@ async fn run_steps(
         groups: Vec::new(),
     };
     let owner = switchable(trial.location.owner.as_ref());
-    // Locate aegis-updates' own files and open the releases before `isolate`. They may be in the data
-    // directory, which the scratch copy will hide.
+    // Locate aegis-updates' own files, which `data` must leave out, and open the releases. Do both before
+    // `isolate`, because they may be in the data directory, which the scratch copy will hide.
     let own_files = trial.location.own_files();
     let releases = Vec::from_iter(trial.steps.iter().map(open_release));
     sandbox::isolate(&trial.location.path, owner, &trial.confinement).await?;
@@ -135,8 +136,9 @@ async fn run_steps(
 }
 
 impl Runner<'_> {
-    /// Starts one binary, counts its records and stops it, and adds the result to the outcome. If the job
-    /// times this step, also records how long each part of a restart takes.
+    /// Starts one binary, counts its records, stops it if needed, and adds the result to the outcome. The
+    /// job can name one step whose restart is timed, to forecast the real restart. For that step, this
+    /// also records how long each part of the restart takes.
     async fn run_step(
         &mut self,
         index: usize,
@@ -146,12 +148,13 @@ impl Runner<'_> {
         let (trial, adapter) = (self.trial, self.adapter);
         let step = &trial.steps[index];
         let mut launch = step.launch.clone();
+        // The count needs a login, so make Aegis create an administrator in the scratch copy.
         adapter.add_trial_login(&self.data, &mut launch.environment)?;
         // The last binary usually needs no clean stop, because no later step reads its data.
         let needs_stop = trial.stops_last || index + 1 < trial.steps.len();
-        // `scope` selects the files that belong to no model, and so are not counted. `watch` notes which
-        // of them the binary opens. Both are reported after a clean stop, to show data that a binary
-        // ignores.
+        // Some files belong to no model, so a record count does not show whether a binary ignores them.
+        // `scope` selects those files, and `watch` notes which of them the binary opens. They are added to
+        // the outcome only after a clean stop.
         let scope = Scope::of(adapter).filter(|_| needs_stop);
         let watch = scope
             .as_ref()
@@ -174,9 +177,9 @@ impl Runner<'_> {
         let timing = trial.timing.as_ref();
         let timing = timing.filter(|it| it.step == index && result.is_ok());
         if let Some(vault) = timing.and_then(|it| it.vault.as_ref()) {
-            // A real restart imports the secrets into Aegis's vault, so time that with placeholder
-            // secrets. They stay in the copy, where the next binary finds them as it would after a real
-            // import.
+            // Aegis forgets its secrets at a restart, so a real restart includes importing them again. Time
+            // that import with placeholder secrets. They stay in the copy, where the next binary finds them
+            // as it would after a real import.
             running.times.secrets = time_secrets(adapter.as_aegis()?, vault).await;
         }
         let previous_stop = self.last_stop;
@@ -196,8 +199,8 @@ impl Runner<'_> {
             self.last_stop = Some(stop_began.elapsed());
         }
         if timing.is_some() {
-            // A real restart stops the previous binary. If the trial had none, use this binary's stop
-            // time.
+            // A real restart begins with the stop of the previous binary. If this is the first step, use
+            // this binary's own stop time instead.
             running.times.stop = previous_stop.or(self.last_stop).unwrap_or_default();
             self.outcome.times = Some(running.times);
         }
@@ -248,9 +251,12 @@ impl Runner<'_> {
         }
     }
 
-    /// Counts the records, and hashes or exports the models that the job names. Only the first two steps
-    /// hash, because only their binaries are compared. Records the times of the start, the count and the
-    /// hashing.
+    /// Counts the records of the running binary, and stores in `running.times` how long the start, the
+    /// count and the hashing took. The job can ask for more:
+    ///
+    /// - `digests` names models to hash, so that the caller can compare the values that the first two
+    ///   binaries read. Later steps hash nothing.
+    /// - `conversion` names a model to export in a form that an older binary can read.
     async fn read(&self, running: &mut Running) -> Result<Reading, DataError> {
         let (adapter, data, times) = (self.adapter, &self.data, &mut running.times);
         times.start = running.started.elapsed();
@@ -283,7 +289,7 @@ fn open_release(step: &Step) -> io::Result<File> {
 }
 
 /// Places the `opened` release in `directory` and starts it, with its output in `directory/log`.
-/// `name` is its path for messages.
+/// `name` is the release's original path, which error messages show.
 async fn start(
     name: &Path,
     opened: io::Result<File>,
@@ -361,8 +367,8 @@ async fn wait_until_healthy(
     })
 }
 
-/// Counts the started database's records. Also returns the *survey*, the facts that the count has read
-/// from the database's files. Fails if no model can be counted.
+/// Counts the started database's records. The count also uses a *survey*, which is information read
+/// directly from the database's files, and returns it for reuse. Fails if no model can be counted.
 async fn count(
     adapter: &Adapter,
     data: &DataDir,

@@ -1,10 +1,11 @@
 //! The problems that `status` reports about a binary file that several nodes of one host share.
 //! Each message names the file, the danger and the remedy.
 //!
-//! Plans update only a node's *private copy* of the binary. The operator's systemd unit or PM2
-//! ecosystem file still names the shared file, so the daemons keep the shared file on the highest
-//! version that its nodes run. A problem means that a start from the shared file could run the wrong
-//! version on a node's data.
+//! To update such nodes one at a time, a plan gives each a *private copy* of the binary, and *moves* the
+//! node to it: the process manager is told to start that copy. The operator's own configuration, such as a
+//! PM2 ecosystem file, still names the shared file, so a node can be started from that file again. The
+//! daemons therefore keep the shared file on the highest version that its nodes run. A problem means that
+//! a node runs, or could be started on, the wrong version.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,8 @@ use aegis_updates_node::shared_binary::Obstacle;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Problem {
-    /// The node was started from the shared file, which was older than its private copy.
+    /// The node was started from the shared file, and runs an older version than a plan has installed in
+    /// its private copy.
     OlderStart,
     /// An operator has upgraded the shared file by hand, but this node starts its private copy.
     Overridden,
@@ -44,15 +46,18 @@ pub(crate) enum Problem {
 /// Why the shared file has not been replaced.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Cause {
-    /// The daemons have decided against a replacement.
+    /// The daemons must leave the file alone, for example because an operator has put another binary there,
+    /// or because another database runs it.
     #[error(transparent)]
     Obstacle(Obstacle),
+    /// This node cannot move to its private copy yet, because that copy differs from the binary that the
+    /// node now uses.
     #[error("this node's private copy is outdated until its database runs")]
     StaleCopy,
     #[error("this host has no verified copy of that release")]
     NoRelease,
-    /// This node's process manager could not be pointed at the private copy. That must happen first, or
-    /// replacing the shared file would change the binary that this node starts.
+    /// This node could not be moved to its private copy. The move must come first, or replacing the shared
+    /// file would change the binary that this node starts.
     #[error(transparent)]
     NotMoved(DataError),
     /// Writing the file failed.

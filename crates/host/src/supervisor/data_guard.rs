@@ -31,6 +31,7 @@ impl DataLocation {
         let containing = mount_points.filter(|mount_point| resolved.starts_with(mount_point));
         Some(Self {
             directory: directory.to_owned(),
+            // Of the mount points above the directory, the deepest one sorts last.
             mount_point: containing.max()?,
         })
     }

@@ -4,8 +4,9 @@
 //! checks, and may be unable to read the data. In that case, or if the file is missing, the supervisor
 //! falls back to its saved copy of the binary that last opened the data, or starts nothing.
 //!
-//! The function `choose` in the `node` crate makes that choice from the *allowlist*, the digests of the
-//! binaries that the daemon permits for an automatic start.
+//! The function `choose` in the `node` crate makes that choice from the *allowlist*. The daemon writes that
+//! list, which holds the SHA-256 digests of the binaries that the supervisor may start without being asked,
+//! as after a crash or a reboot.
 
 use std::path::PathBuf;
 
@@ -29,9 +30,9 @@ pub(super) struct AllowedBinary {
 
 /// Returns the binary to start, or an error that tells the operator what to do. Blocking.
 ///
-/// - `expected` is the digest in the daemon's last start request.
-/// - `is_requested` means that the daemon requested this start, so only `expected` may run.
-/// - `last_started` is the binary that last opened the data.
+/// - `expected` is the digest of the binary that the daemon last asked the supervisor to start.
+/// - `is_requested` is true if the daemon asked for this very start. Only `expected` may then run.
+/// - `last_started` is the digest of the binary that last opened the data.
 pub(super) fn select(
     settings: &SupervisorSettings,
     digests: &DigestCache,
@@ -57,11 +58,13 @@ pub(super) fn select(
         _ if installed.is_some() && installed == expected => Choice::Installed,
         // The daemon asked for another binary than the installed one. `Wait` means that nothing starts.
         _ if is_requested => Choice::Wait,
-        // There is no allowlist until a daemon has seen a healthy database, so any binary may run.
+        // There is no allowlist until a daemon has seen a healthy database. Until then, the installed binary
+        // runs unchecked.
         None => Choice::Installed,
         Some(allowed) => choose(
             installed,
-            // The daemon sets the start lock while it copies or restores the data.
+            // The daemon sets the start lock while it copies or restores the data. `choose` then picks no
+            // saved binary, which could start on partly restored files.
             start_lock::is_locked(&settings.install()),
             &allowed,
             last_started,
@@ -85,6 +88,7 @@ pub(super) fn select(
     let Choice::Saved(digest) = choice else {
         bail!("{why}; install the correct binary. {ACCEPT_ADVICE}");
     };
+    // Fall back to the saved binary, if one of its stored files still has the right digest.
     let name = digest.short();
     let is_intact = |path: &PathBuf| digests.hash_path(path).ok() == Some(digest);
     let Some(path) = settings.stored_paths(&digest).into_iter().find(is_intact) else {

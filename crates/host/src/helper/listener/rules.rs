@@ -1,22 +1,24 @@
 //! The nftables rules of the listener, the helper process that stands in for the database during a
 //! restart. The rules divert the connections of the database's peers to the listener, which stores their
-//! replicated writes, and they shut clients out. `Table` builds the rules for a `Mode`:
+//! replicated writes, and they shut clients out. `Table` builds the rules for a `Mode`, and `Rules`
+//! installs them:
 //!
 //! | Mode | New connections of peers | Clients |
 //! |---|---|---|
-//! | `Off`, `Aside` | Reach the database (there are no rules) | Reach the database |
+//! | `Off` (the listener starts or exits) | Reach the database | Reach the database |
+//! | `Aside` (the host tries a database start without rules) | Reach the database | Reach the database |
 //! | `Standby` | Are diverted only while the database's port is closed | Reach the database |
 //! | `Diverting` | Are diverted | Reach the database |
 //! | `Closing` | Are diverted | Cannot open a connection |
 //! | `Fenced` | Are diverted | Cannot send any packet |
 //!
 //! A client that is shut out is either refused with a TCP reset, or made to *wait*: the rules drop its
-//! SYN, which its kernel then repeats. A waiting client has sent no request yet, so it can give up
-//! safely, and the method also works with TLS.
+//! SYN, and the client's kernel sends it again later. A waiting client has sent no request yet, so it can
+//! time out safely. Waiting happens before any handshake, so it also works with TLS.
 //!
-//! `tproxy` hands a connection over without changing its packets, so a firewall sees the database's
-//! own port. Only the SYN needs the rule. An open connection therefore stays with the process that
-//! accepted it, however the rules change.
+//! The rules divert with `tproxy`, which hands a connection to the listener without changing its packets.
+//! The host's own firewall therefore still sees the database's port. Only the SYN is diverted, so an open
+//! connection stays with the process that accepted it, however the rules change.
 //!
 //! The table has the `owner` flag and belongs to an `nft` child process that reads commands from a
 //! pipe. If the listener is killed, the pipe closes, `nft` exits and the kernel deletes the table.
@@ -72,12 +74,12 @@ struct Table {
 }
 
 /// Asks the kernel whether it would accept the rules, without installing them. Ports 1 and 2 are
-/// placeholders.
+/// placeholders for the database's port and the listener's.
 pub(crate) async fn probe() -> Result<(), DataError> {
     let address = IpAddr::from(Ipv4Addr::LOCALHOST);
     let settings = ListenerSettings {
         database: (address, 1).into(),
-        // A wildcard needs the most kernel modules.
+        // The rules for a wildcard address need the most kernel modules, so check those.
         bind: Ipv4Addr::UNSPECIFIED.into(),
         peers: [address].into(),
         refuses_clients: true,
@@ -89,17 +91,19 @@ pub(crate) async fn probe() -> Result<(), DataError> {
     run_tool(tool_command("nft").arg("--check").arg(commands.join("; "))).await
 }
 
-/// Adds `FENCE_SOURCE_V6` to the loopback interface. The rules let packets from this address through, so
-/// the daemon connects from it to an IPv6 database. The address is marked as deprecated, so that the
-/// kernel avoids it as the source of other connections. It stays until a reboot, because open connections
-/// and this host's other nodes use it.
+/// Adds the address `FENCE_SOURCE_V6` to the loopback interface. The daemon must reach the database while
+/// clients are shut out. For an IPv6 database it connects from this address, which the rules exempt.
+///
+/// The address is marked as deprecated, so that the kernel avoids it as the source of other connections.
+/// It stays until a reboot, because open connections and this host's other nodes use it.
 pub(crate) async fn add_ipv6_source() -> Result<(), DataError> {
     let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
     run_ip(&arguments).await
 }
 
 impl Rules {
-    /// Creates the table in mode `Off`. Also returns the process whose exit removes it.
+    /// Creates the table in mode `Off`. `targets` are the listener's sockets. Also returns the `nft`
+    /// process, whose exit removes the table.
     pub(crate) async fn install(
         settings: &ListenerSettings,
         targets: Vec<SocketAddr>,
@@ -108,7 +112,7 @@ impl Rules {
             let (writer, reader) = pipe::pipe()?;
             let writer = writer.into_blocking_fd()?;
             let mut command = tool_command("nft");
-            // `nft` writes a history file to the home directory.
+            // `nft` would write a history file to the home directory, so give it none.
             command.arg("--interactive").env("HOME", "/nonexistent");
             command
                 .stdin(Stdio::piped())
@@ -185,7 +189,8 @@ impl Rules {
         self.commit(commands).await.map(drop)
     }
 
-    /// Undoes `admit`, and returns how many packets this table has ever admitted.
+    /// Undoes `admit`. Returns the total number of packets that all calls of `admit` have let through,
+    /// which shows the caller whether a stop command has contacted the database.
     pub(crate) async fn end_admission(&mut self) -> Result<u64> {
         let name = self.table.name.clone();
         self.commit(vec![format!("flush chain {name} output")])
@@ -236,10 +241,11 @@ impl Table {
         }
     }
 
-    /// Returns the commands that create the table and its empty chains.
+    /// Returns the commands that create the table, its empty chains `prerouting` and `input`, and the
+    /// chain `refuse`, which sends a TCP reset.
     ///
-    /// Connections from this host also pass `prerouting`, on the loopback interface. Priority 0
-    /// runs after any NAT that translates another address to the database's.
+    /// The `prerouting` chain also sees connections from this host, on the loopback interface. At
+    /// priority 0, it runs after any NAT that translates another address to the database's.
     fn create(&self) -> Vec<String> {
         let name = &self.name;
         let chain =
@@ -263,8 +269,9 @@ impl Table {
         }
     }
 
-    /// Returns the commands that add the rules of `mode`. Each chain first accepts the daemon's packets,
-    /// by their special source address (`fence_source`), and the listener's, by `OWN_MARK`.
+    /// Returns the commands that add the rules of `mode`. The daemon and the listener must always reach
+    /// the database, so a chain with rules first accepts their packets. It recognizes the daemon by its
+    /// special source address (`fence_source`), and the listener by the packet mark `OWN_MARK`.
     fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let (database, destination) = (self.settings.database, self.destination());
         let (family, source) = (family(database.ip()), fence_source(database.ip()));
@@ -292,8 +299,8 @@ impl Table {
         }
         let mut rules = Vec::new();
         if mode == Mode::Standby {
-            // If an ordinary socket listens on the port, the database is up and gets the
-            // connection.
+            // The database's socket is not *transparent* (able to accept `tproxy` connections). If a
+            // non-transparent socket listens on the port, the database is up, so divert nothing.
             rules.push(format!("{SYN} socket transparent 0 accept"));
         }
         rules.extend(self.targets.iter().map(|target| {
@@ -314,8 +321,8 @@ impl Table {
             Mode::Closing => format!("{SYN} goto refuse"),
             Mode::Fenced => "goto refuse".to_owned(),
         };
-        // Let the diverted connections through. They are recognized by their transparent socket (one that
-        // accepts `tproxy` connections), which only the listener has.
+        // Let the diverted connections through. They belong to a transparent socket, which only the
+        // listener has.
         let diverted = (!self.targets.is_empty()).then(|| "socket transparent 1 accept".to_owned());
         let mut rules = Vec::from_iter(diverted);
         if clients_wait {

@@ -1,4 +1,5 @@
-//! Notices when the database stops accepting the host's login, so that `status` can warn about it.
+//! Notices when the database stops accepting the *login*, the user name and password that this host has
+//! for it, so that `status` can warn about it.
 //!
 //! Aegis forgets the secrets in its *vault* when it restarts, so the host exports them before a stop. The
 //! export needs a login. If an operator changed the password without updating the host's login, the
@@ -37,9 +38,9 @@ impl LoginWatch {
     /// Starts a check if one is due. It runs in the background, so that a hung database does not delay
     /// the caller. A check that fails or times out leaves the last result in place.
     ///
-    /// If the host exports no secrets or has none to export, this clears the warning instead. It also
-    /// does so if `carry` is `None`, which means that a planned restart is in progress and tests the
-    /// login itself.
+    /// If the host is configured not to export secrets, has none to export, or `carry` is `None`, this
+    /// only clears `is_refused`. The caller passes `None` during a planned restart, which tests the login
+    /// itself, and for a database whose data cannot be counted.
     pub(super) fn refresh(&self, site: &Site, carry: Option<&Carry>) {
         if !site.carries_secrets || !carry.is_some_and(needs_export) {
             self.is_refused.store(false, Ordering::Relaxed);
@@ -63,9 +64,10 @@ impl LoginWatch {
     }
 }
 
-/// Whether the running process (the `holder`) has secrets that the database would not keep across a
-/// restart. The host has seen them either in the vault's files or, if there is no data directory, in a
-/// count of the records in memory (`volatile`).
+/// Whether the running database process (the `holder`) has secrets that a restart would erase. The host
+/// learns of secrets from the vault's files (`has_stored_secrets`) or, if there is no data directory, by
+/// counting the records in memory (`volatile`). `keeps_secrets` is true if this version and its settings
+/// keep secrets across a restart, so that no export is needed.
 fn needs_export(carry: &Carry) -> bool {
     let has_secrets = carry
         .holder()

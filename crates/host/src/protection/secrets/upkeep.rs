@@ -6,11 +6,12 @@
 //!
 //! - The *holder* is the database process that has the secrets.
 //! - The `Carry` is the stored record of the holder, the export, and whether an import is due.
-//! - To *renew* the export is to make it again after the vault has changed.
+//! - The export stays on disk after its import only while it may be needed again, mainly during a plan, in
+//!   which the database may crash. To *renew* it is to export again after the vault has changed.
 //! - The *stop unit* is a systemd unit that exports the secrets when systemd stops the holder. To *arm*
 //!   it is to create it for that process.
-//! - A `Session` holds the lock on the host's stored state. The steps of a plan take the same lock, so
-//!   this module skips its step if the lock is taken.
+//! - A `Session` holds the lock on the host's stored state. A plan's actions take the same lock, and this
+//!   module skips its step if the lock is taken.
 
 use std::time::Duration;
 
@@ -31,18 +32,19 @@ use crate::protection::runs::running_holder;
 use crate::protection::session::Session;
 use crate::protection::state::State;
 
-/// How often the export's key and the holder's secrets are checked. A check can send requests, and an
-/// Aegis without users logs a warning for each one, so a shorter interval would flood its log.
+/// The interval of the checks in `check_access` and `watch`. A check can send requests, and an Aegis
+/// without users logs a warning for each one, so a shorter interval would flood its log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a renewal in a plan may hold the state's lock, which a rollback needs.
+/// How long `renew_while_serving` may hold the state's lock. A rollback would have to wait for that lock.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause after a renewal in a plan, as a multiple of that renewal's duration. Without it, a large
+/// The pause after `renew_while_serving`, as a multiple of the renewal's duration. Without it, a large
 /// vault that keeps changing would be read continuously while the database serves clients.
 const RENEWAL_PAUSE_FACTOR: u32 = 2;
 
 pub(crate) struct SecretsUpkeep<'a> {
     protector: &'a Protector,
     /// The stop unit made the export, and the host has not learned since then whether a plan is active.
+    /// Such a stop happens outside a plan, so this export need not stay on disk after its import.
     is_export_from_stop: bool,
     next_key_check: Instant,
     holder: HolderWatch,
@@ -54,8 +56,8 @@ struct HolderWatch {
     process: Option<ProcessIdentity>,
     next_check: Option<Instant>,
     next_renewal: Option<Instant>,
-    /// When the vault's files had last been written, as of the last time that the secrets' names were
-    /// recorded.
+    /// The modification time of the vault's files when `watch` last recorded the secrets' names. The names
+    /// are recorded again once that time changes.
     named_unix_ms: Option<u64>,
     /// Counts the data of a database that has no data directory, and so loses everything at an exit.
     volatile: VolatileWatch,
@@ -71,8 +73,8 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Returns the facts from which the next step is chosen. Returns `None` if the database is not
-    /// Aegis, if its data is not checked, or if a planned restart is in charge of the secrets.
+    /// Returns the facts from which the next step is chosen. Returns `None` if the database is not Aegis,
+    /// if its data cannot be counted, or during a planned restart, which does its own export and import.
     pub(crate) async fn facts(&mut self, state: &State) -> Result<Option<CarryFacts>, DataError> {
         let site = &self.protector.site;
         if site.adapter.as_aegis().is_err() {
@@ -81,14 +83,15 @@ impl<'a> SecretsUpkeep<'a> {
         let Some(carry) = state.records.carry_between_restarts() else {
             return Ok(None);
         };
-        // If the stop unit has exported for a stop that then did not happen, delete that export. It
-        // could otherwise bring back a deleted secret much later.
+        // The stop unit may have exported the secrets although the process then kept running. Delete such
+        // an export, because a much later import could bring back a secret that was deleted meanwhile.
         stop_export::discard_if_spared(&site.helper).await?;
         self.track(carry);
         self.gather_facts(state, carry).await.map(Some)
     }
 
-    /// Checks at intervals that the host could still make and read an export.
+    /// Checks at intervals that the host still has the key that decrypts the export, and that the database
+    /// still accepts the login that an export needs. `status` reports the results.
     pub(crate) async fn check_access(&mut self) {
         let is_aegis = self.protector.site.adapter.as_aegis().is_ok();
         if is_aegis && self.next_key_check <= Instant::now() {
@@ -97,8 +100,15 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Carries out the step that was chosen for `state`. Steps that change the `Carry` run in
-    /// `catch_up` or `renew_export`.
+    /// Carries out the step that was chosen for `state`:
+    ///
+    /// - `Wait` does nothing, because systemd is stopping the holder.
+    /// - `Recover` records the holder's exit, and reports any lost secrets.
+    /// - `Import` makes the running process the holder, and imports the export into it if that is due.
+    /// - `RenewExport` exports again, and `DropExport` deletes an export that is no longer needed.
+    /// - `RecordVault` stores when the vault's files were written, which shows after a crash that the holder
+    ///   had secrets to lose.
+    /// - `Watch` only calls `watch`.
     pub(crate) async fn run(&mut self, step: CarryStep, state: &State) -> Result<(), DataError> {
         match step {
             CarryStep::Wait => Ok(()),
@@ -142,9 +152,9 @@ impl<'a> SecretsUpkeep<'a> {
     async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, DataError> {
         let helper = &self.protector.site.helper;
         let plan = self.protector.plan_activity();
-        // The vault's files are normally read only at intervals. They are read on every call if an
-        // export may need renewal, or if the holder has no known secrets yet. A crash is reported as a
-        // loss only after the host has seen a secret, so the first one must be noticed quickly.
+        // Read the modification time of the vault's files only at intervals, with two exceptions. Read it
+        // on every call if an export may need renewal, or if the holder has no known secrets yet: a crash
+        // is reported as a loss only if the host has seen a secret, so it must notice the first one quickly.
         let seems_empty = carry.holder().is_some_and(|it| !it.has_stored_secrets());
         let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
         let reads_vault = seems_empty || may_renew || self.holder.is_check_due();
@@ -174,23 +184,23 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Runs a step that updates the `Carry`, and may import or delete the export. Before the step, this
-    /// arms the stop unit for the running process. Does nothing while a step of a plan is running.
+    /// Arms the stop unit for the running process, and then has the `node` crate carry out `step`, which
+    /// updates the `Carry` and may import or delete the export. Does nothing if the state's lock is taken.
     async fn catch_up(&mut self, step: CarryStep) -> Result<(), DataError> {
         let Some(mut session) = Session::try_begin(self.protector).await? else {
             return Ok(());
         };
         session.state.observe_process().await?;
         let arming = self.arm_stop_unit(session.state.running()).await;
-        // For a new process, record whether it keeps its secrets across a restart. A holder whose
-        // import is still due counts as new, because it may have become the holder before it could
-        // serve requests.
+        // Some versions and settings keep secrets across a restart. Record whether a new process does.
+        // Ask again while an import is due, because the process may have become the holder before it could
+        // respond to requests.
         let is_new = self.holder.process.is_none() || session.state.records.carry().is_import_due();
         if is_new && session.state.running().is_some() {
             record_keeps_secrets(&mut session).await?;
         }
-        // Beginning the session may have taken over an export of the stop unit, so gather the facts
-        // again.
+        // Beginning a session moves any export that the stop unit has made into the `Carry`, so the
+        // caller's facts may be out of date.
         let carry = session.state.records.carry();
         self.track(carry);
         let facts = self.gather_facts(&session.state, carry).await?;
@@ -203,8 +213,9 @@ impl<'a> SecretsUpkeep<'a> {
         result
     }
 
-    /// Records the running process as the holder, although it cannot accept its import yet. Clients may
-    /// store new secrets in it meanwhile, and its exit must not lose those unnoticed.
+    /// Records the running process as the holder while the import has to wait, because the database is
+    /// unhealthy or its vault is sealed. Clients may store new secrets in the process meanwhile, and the
+    /// host notices their loss at an exit only if the process is the holder.
     async fn postpone_import(&self, carry: &Carry) -> Result<(), DataError> {
         if carry.is_import_due()
             && carry.holder().is_none()
@@ -226,7 +237,8 @@ impl<'a> SecretsUpkeep<'a> {
         Box::pin(procedure::follow_up(&mut session, due)).await
     }
 
-    /// Renews the export without delaying a rollback for long, or loading the database continuously.
+    /// Renews the export within `RENEWAL_TIMEOUT`. Does nothing if the database is unhealthy, or during
+    /// the pause after the previous renewal.
     async fn renew_while_serving(&mut self) {
         let began = Instant::now();
         if self.holder.next_renewal.is_some_and(|at| began < at)
@@ -245,15 +257,15 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Keeps the stop unit armed, and records at intervals what an exit of the holder would lose. That
-    /// is the names of the secrets or, for a database without a data directory, the kinds of data that
-    /// have records.
+    /// Keeps the stop unit armed, and records at intervals what an exit of the holder would lose, so that
+    /// an operator can be told after a crash. It records the names of the secrets or, for a database
+    /// without a data directory, the kinds of data that have records.
     async fn watch(&mut self, state: &State) -> Result<(), DataError> {
         self.arm_stop_unit(self.holder.process).await;
         let Protector {
             site, state_file, ..
         } = self.protector;
-        // If the lock is taken, a step of a plan is running, and that step records what the holder has.
+        // If the lock is taken, a plan's action is running, and records what the holder has.
         if !self.holder.is_check_due() || state_file.try_lock().await?.is_none() {
             return Ok(());
         }
@@ -265,6 +277,7 @@ impl<'a> SecretsUpkeep<'a> {
             && written != self.holder.named_unix_ms
         {
             let recorded = names::record_held(site).await;
+            // After an interruption, leave `named_unix_ms` unchanged, so that the next check tries again.
             if !recorded.is_err_and(|why| why.is_interruption()) {
                 self.holder.named_unix_ms = written;
             }

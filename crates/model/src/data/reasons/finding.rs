@@ -41,8 +41,8 @@ pub enum Finding {
         from: CopyId,
         replaced: Option<CopyId>,
     },
-    /// What the old binary cannot read after the new one has run. Empty if it does not start at
-    /// all.
+    /// In the rehearsal, the old binary could not read this data after the new binary had run on it. The
+    /// list is empty if the old binary did not start at all.
     #[error(
         "the old binary {}, so a rollback would lose later changes to that data",
         describe_unreadable(.0)
@@ -70,6 +70,7 @@ pub enum Finding {
         describe_wait(*.took_ms)
     )]
     LongWait { took_ms: u64 },
+    /// The restart is forecast to take `took_ms`, which is so long that waiting clients can time out.
     #[error(
         "direct clients will wait for {}, so requests will fail: Aegis's own clients give up if a restart exceeds \
          {LAST_RETRY} (19s from Linux 6.5), and all clients are refused after {CLIENT_WAIT}",
@@ -80,6 +81,7 @@ pub enum Finding {
     WillCarry(Export),
     #[error("carried {0} across the restart")]
     Carried(Export),
+    /// The restart is over, but importing the exported secrets or settings has failed so far.
     #[error("what the restart forgot is not imported yet, and the daemon keeps trying: {0}")]
     NotImported(DataError),
     /// The database refused to export the shield's settings just before the restart.
@@ -114,7 +116,7 @@ pub enum Finding {
     #[error("--accept-loss {model} has no effect: there is no such model")]
     NoSuchModel { model: String },
     /// The live database's records could not be counted, so trials have counted them on copies of its
-    /// files.
+    /// files instead.
     #[error("counted on copies of the data, because {0}")]
     CountedInTrials(DataError),
     #[error("not checked after the restart, because {0}")]
@@ -123,11 +125,13 @@ pub enum Finding {
     /// those. A database without a data directory is therefore never reported as fully checked.
     #[error("not fully checked: without --data-dir, unregistered metrics cannot be counted")]
     InMemory,
-    /// A record count has fallen. The meaning depends on `Loss::is_unsaved`:
+    /// A record count is lower after the restart. This variant serves two cases, which `Loss::is_unsaved`
+    /// tells apart:
     ///
-    /// - If that is false, nothing is lost: the records have expired, or clients were changing them.
-    /// - If that is true, records that the process had not saved are lost. A `Lost` finding reports the
-    ///   loss, and this finding adds the names of the tables or collections.
+    /// - If `is_unsaved` is false, the decrease is harmless: the records have expired, or clients were
+    ///   changing them.
+    /// - If it is true, the stopped process had never saved the records, so they are lost. A separate
+    ///   `Lost` finding reports that, and this one only names the affected tables or collections.
     #[error("{}", describe_fewer_records(.0))]
     FewerRecords(Loss),
     /// The host cannot store the writes that peers replicate while the database is down.
@@ -136,8 +140,8 @@ pub enum Finding {
     /// Data is lost, or may be, without an operator's consent.
     #[error("{0}")]
     Lost(LostData),
-    /// The database has exited without a confirmed save, as in a crash. Its files may be out of date,
-    /// so their record counts do not show what the node should hold.
+    /// The database has exited, as in a crash, and the host could not confirm that it saved its data first.
+    /// The files may be out of date, so their record counts do not show what the node should hold.
     #[error(
         "the database exited without a confirmed save, so its data could be checked only for damage"
     )]
@@ -171,9 +175,11 @@ impl From<&Finding> for NodeFinding {
 }
 
 impl Finding {
-    /// Returns the warning for a restart that is forecast to take `took_ms`. Up to `SHORT_WAIT` no
-    /// warning is needed. Beyond `LAST_RETRY`, a client's next connection attempt can come too late, so
-    /// its request fails.
+    /// Returns the warning for a restart that is forecast to take `took_ms`, or `None` up to `SHORT_WAIT`.
+    ///
+    /// A waiting client's kernel repeats its connection attempt at growing intervals. `LAST_RETRY` is the
+    /// time of the last attempt that is sure to come before the client times out, so requests fail if the
+    /// restart takes longer.
     pub const fn of_wait(took_ms: u64) -> Option<Self> {
         if took_ms > LAST_RETRY.0 {
             Some(Self::RequestsWillFail { took_ms })

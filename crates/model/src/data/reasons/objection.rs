@@ -1,12 +1,13 @@
 //! The reasons why the data checks refuse a restart, or keep a restarted node out of rotation, with
 //! the message that the operator sees.
 //!
-//! A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
-//! A *trial* runs binaries on a scratch copy, and the *rehearsal* is the set of trials before a
-//! restart. To *carry* secrets is to export them before a restart, which would lose them, and to
-//! import them afterwards. A *conversion* exports a model in a form that the previous binary reads, for a
-//! rollback. `Consent` names the models that the operator must pass to `--accept-loss`, and prints as that
-//! advice.
+//! - A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
+//! - A *trial* runs binaries on a scratch copy, and the *rehearsal* is the set of trials before a restart.
+//! - A restart of Aegis erases its secrets. To *carry* them is to log in and export them before the restart,
+//!   and to import them afterwards.
+//! - To *convert* a model is to rewrite it in a form that the previous binary reads, for a rollback.
+//! - A `Consent` holds the models whose loss the operator must accept. In a message, it prints as the advice
+//!   to add `--accept-loss` with those models.
 
 use std::collections::BTreeSet;
 
@@ -36,8 +37,8 @@ pub enum Objection {
         /// Why the host cannot log in to export the secrets, if that is a cause of the loss.
         #[serde(default)]
         login: Option<DataError>,
-        /// Only the running process holds the records at stake. Once it has exited, they are gone anyway,
-        /// and the refusal no longer applies.
+        /// The records that would be lost exist only in the memory of the running process. If that process
+        /// exits, nothing is left to protect, so the refusal no longer applies.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_only_in_memory: bool,
     },
@@ -52,8 +53,8 @@ pub enum Objection {
         "the binary reports version {reported}, but the plan expects {expected}. Correct the version or the file"
     )]
     WrongVersion { reported: String, expected: String },
-    /// The new binary refused the daemon's login in a trial, so the secrets could not be imported after the
-    /// restart. The host stores only the refusals of rollbacks, and this one applies only to an update.
+    /// In a trial for an update, the new binary refused the daemon's login. The daemon needs that login to
+    /// import the secrets after the restart.
     #[error(
         "in the rehearsal, the new binary refused the daemon's login, so the secrets could not be carried across the restart"
     )]
@@ -64,8 +65,8 @@ pub enum Objection {
     /// The conversion of a model was interrupted. Another attempt may succeed, so no consent is asked for.
     #[error("cannot convert {model} for the previous binary: {why}")]
     NotConverted { model: String, why: DataError },
-    /// An earlier rollback has converted data, and this restart may have to convert it again. The trial
-    /// that would show this cannot run.
+    /// A rollback has converted data and then failed its checks, so this restart first restores the
+    /// unconverted files. Only a trial can show whether they need converting again, and it cannot run.
     #[error(
         "the data may need converting again, but the rehearsal cannot run: {why}. Correct that and try again, which loses nothing. {consent} --skip-rehearsal"
     )]
@@ -73,8 +74,9 @@ pub enum Objection {
     /// The operator has named a copy that does not exist.
     #[error("this host has no copy {0}; `aegis-updates node copies NODE` lists its copies")]
     NoSuchCopy(CopyId),
-    /// `--restore-copy` restores the models that `--accept-loss` names, and that option names none of the
-    /// `restorable` ones. `restorable` is empty if the database cannot count its data.
+    /// The operator has asked to restore from a copy (`--restore-copy`), and must choose the models to
+    /// overwrite with `--accept-loss`, but has chosen none of the `restorable` ones. `restorable` is empty
+    /// if the database cannot count its data.
     #[error("{}", describe_restorable(.restorable))]
     NothingToRestore { restorable: BTreeSet<String> },
     /// The `--accept-loss` option of a `--restore-copy` command names a model that the database does not
@@ -99,7 +101,8 @@ pub enum Objection {
     /// The restarted database could not be counted.
     #[error("the data is not verified after the restart: {0}")]
     NotVerified(DataError),
-    /// The files could not be copied or restored, or the data checks could not read their own stored state.
+    /// The data checks themselves failed. For example, the files could not be copied or restored, or the
+    /// checks could not read their own stored state.
     #[error("{}", describe_failure(.0))]
     Failed(DataError),
 }
@@ -137,7 +140,8 @@ impl Objection {
             // Skipping the rehearsal does not help on a full disk, because the restart needs room for a
             // copy too.
             Self::NotRehearsed(why) if !why.is_disk_full() => (BTreeSet::new(), true),
-            // `Blind`: the running binary finds none of the model's records in a copy of its own files.
+            // `Blind` means that the running binary has records of `model`, but finds none in a copy of its
+            // own files. A restart may lose them, so the operator must accept that loss.
             Self::Failed(DataError::Blind { model }) => (BTreeSet::from([model.clone()]), false),
             _ => return None,
         };
@@ -196,7 +200,8 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
             );
         }
     };
-    // The stop is not an aegis-updates command, so `--accept-loss` must be added to the drain command.
+    // An operator drains the node with aegis-updates, but then stops the database with another tool. The
+    // message therefore says that `--accept-loss` belongs on the drain command.
     let command = match action {
         Action::Stop | Action::StopInMemory => " to the drain",
         _ => "",
@@ -217,6 +222,8 @@ fn describe_restorable(restorable: &BTreeSet<String>) -> String {
     format!("--accept-loss names no model that a copy can restore. Choose from: {models}")
 }
 
+/// Builds the message of `Objection::Failed`. Only `Blind` comes with advice, because the operator can
+/// accept that loss and proceed.
 fn describe_failure(why: &DataError) -> String {
     match why {
         DataError::Blind { model } => format!(

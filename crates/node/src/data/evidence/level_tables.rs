@@ -2,10 +2,12 @@
 //! During a plan the host stores those writes, but otherwise nothing does.
 //!
 //! A *reading* counts each table's rows on this node and on its peers. A table's *gap* is this node's
-//! rows minus a peer's, and the table is *level* if it has no gap. A *run* is one database process.
-//! `find_level` records the level tables while a run serves, and `find_gaps` checks them once the next
-//! run has started. Each takes two consecutive readings, `first` and `last`, which are the same one if no
-//! new gap needed confirming.
+//! rows minus a peer's, and the table is *level* if it has no gap. A *run* is the life of one database
+//! process. `find_level` records the level tables while a run serves. After an outage, `find_gaps` checks
+//! those tables in the next run.
+//!
+//! Both functions take two readings, `first` and `last`. The caller takes a second reading only to confirm
+//! a new gap, and otherwise passes the same reading twice.
 //!
 //! The only evidence is the number of rows, so a missed `UPDATE` goes unnoticed. Aegis does not replicate
 //! parameterized statements or transactions, so tables can also differ without any outage. A gap
@@ -15,7 +17,7 @@
 //! |---|---|
 //! | The table was level before the outage | A table that has always differed |
 //! | All peers have the same number of rows | An unreplicated write to a peer |
-//! | The peers' number has changed since then, in the direction of the gap | An unreplicated write to this node |
+//! | The peers' rows have since changed in a way that explains the gap | An unreplicated write to this node |
 //! | Two readings show the same gap | A write in flight |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +29,8 @@ use aegis_updates_model::data::table_gaps::TableGaps;
 use super::row_gaps::overlap;
 use crate::data::records::LevelTables;
 
-/// For how long after the start of a run `find_gaps` waits for every peer to respond, and for steady
-/// gaps.
+/// How long after the start of a run `find_gaps` may put off its result, because a peer has not responded
+/// or a gap is still changing.
 const COMPARISON_TIMEOUT_MS: u64 = 300_000;
 
 /// The rows of each table on this node and on its peers, read at the same time.
@@ -68,17 +70,19 @@ impl TableCounts {
         self.gaps_to_peers(table).iter().all(|gap| *gap == 0)
     }
 
-    /// Whether a table has a gap although it was level `before`, or although there is no earlier record.
-    /// The caller then takes a second reading, to rule out a write in flight.
+    /// Whether any table has a gap that is new, because `before` records the table as level. If `before` is
+    /// `None`, every gap is new. The caller then takes a second reading, to rule out a write in flight.
     pub(crate) fn has_new_difference(&self, before: Option<&LevelTables>) -> bool {
         let was_level = |table: &str| before.is_none_or(|it| it.rows_of(table).is_some());
         let mut tables = self.tables().into_iter();
         tables.any(|table| was_level(table) && !self.is_level(table))
     }
 
-    /// Returns the part of a table's gap that missed writes explain. `level_rows` is the table's number
-    /// of rows when it was last level. Missed writes explain only as much as the peers' number has
-    /// changed since, and nothing if the peers disagree.
+    /// Returns the part of a table's gap that missed writes explain, or 0 if the peers disagree.
+    ///
+    /// `level_rows` is the table's number of rows when it was last level. If this node had missed every
+    /// write since, its gap would be `level_rows` minus the peers' rows. `overlap` limits the actual gap to
+    /// that. For example, if this node lacks 5 rows and the peers have gained 3, the result is -3.
     fn missed_rows(&self, table: &str, level_rows: u64) -> i64 {
         let gaps = self.gaps_to_peers(table);
         let peers_agree = gaps.iter().min() == gaps.iter().max();
@@ -90,8 +94,8 @@ impl TableCounts {
     }
 }
 
-/// Records which tables are level in either reading of `run`, with their rows, and which differ. Returns
-/// `None` if no peer has responded in one of the readings.
+/// Returns which tables are level during `run`, with their numbers of rows, and which differ. A table need
+/// be level in only one of the two readings. Returns `None` if either reading has no response from any peer.
 pub(crate) fn find_level(run: Run, first: &TableCounts, last: &TableCounts) -> Option<LevelTables> {
     if !first.has_any_peer() || !last.has_any_peer() {
         return None;
@@ -114,9 +118,12 @@ pub(crate) fn find_level(run: Run, first: &TableCounts, last: &TableCounts) -> O
 /// Returns the gaps that the outage has left in the tables that were level `before`. The new run has
 /// lasted for `run_age_ms`.
 ///
-/// Until `COMPARISON_TIMEOUT_MS`, this returns `None` to ask for a later attempt if a peer has not
-/// responded, or if a gap is still changing and no steady one shows a loss. After that, it ignores those
-/// peers and gaps.
+/// Returns `None` if the caller should try again later, in two cases:
+///
+/// - A peer has not responded.
+/// - A gap differs between the two readings, and no other table already shows missed writes.
+///
+/// Once the run has lasted for `COMPARISON_TIMEOUT_MS`, this ignores such peers and changing gaps instead.
 pub(crate) fn find_gaps(
     before: &LevelTables,
     first: &TableCounts,

@@ -5,9 +5,11 @@
 //! as a reboot.
 //!
 //! An outage is a possible loss until it is proven harmless. Equal row counts are no proof, because an
-//! `UPDATE` changes no count. The proof is that every peer's SQL files have the digest that they had
-//! before the outage, so no peer has had a write to send. A *gap* is a difference between a table's row
-//! count on this node and on the peers.
+//! `UPDATE` changes no count. The host therefore compares a digest (hash) of each peer's SQL files before
+//! and after the outage. If no digest has changed, no peer had a write to send.
+//!
+//! Row counts can still show a definite loss. A *gap* is a difference between a table's row count on this
+//! node and on the peers.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +66,7 @@ pub struct Evidence {
     pub peers: PeersSql,
     /// The gaps in the tables that had as many rows as the peers' before the outage.
     pub gaps: TableGaps,
-    /// Every table could be compared with every peer's.
+    /// The row count of every table could be compared with every peer's, so `gaps` is complete.
     pub is_compared: bool,
 }
 
@@ -78,7 +80,8 @@ pub enum Verdict {
     Gaps(TableGaps),
 }
 
-/// Returns the verdict on an outage that has lasted `waited_ms` so far, or `None` to wait for its end.
+/// Judges an outage that is still going on after `waited_ms`. Returns `None` to keep waiting for the
+/// database. After `RETURN_TIMEOUT_MS`, it reports a possible loss without any evidence from the peers.
 pub fn judge_ongoing(waited_ms: u64) -> Option<Verdict> {
     (waited_ms >= RETURN_TIMEOUT_MS).then_some(Verdict::PossibleLoss)
 }
@@ -90,9 +93,11 @@ pub fn judge_ended(evidence: Evidence, waited_ms: u64) -> Option<Verdict> {
         // Missing rows are a loss even if the peers are unchanged, because a power cut can also lose
         // writes that had arrived before the outage.
         _ if gaps.lacks_rows() => Some(Verdict::Gaps(gaps)),
-        // No peer has deleted a row, so any extra rows are this node's own.
+        // The peers had no write to send. Even if this node has more rows than they do, it cannot have missed
+        // a `DELETE`.
         PeersSql::Unchanged => Some(Verdict::NothingMissed),
-        // A peer may have written. Report that once the tables are compared, or once the wait is over.
+        // A peer may have written. Report that once the row counts are compared, or after
+        // `PEERS_TIMEOUT_MS`. Until then, ask the peers again.
         PeersSql::MayHaveChanged if evidence.is_compared => Some(unproven(gaps)),
         _ if waited_ms >= PEERS_TIMEOUT_MS => Some(unproven(gaps)),
         PeersSql::MayHaveChanged | PeersSql::Unknown => None,

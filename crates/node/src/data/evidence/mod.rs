@@ -1,5 +1,5 @@
 //! Establishes what a start of another binary would lose. It changes no file and permits no start:
-//! `decision` takes the losses, and requires the operator's consent for them.
+//! the `decision` module takes the losses, and requires the operator's consent for them.
 //!
 //! These terms are used throughout the module:
 //!
@@ -10,22 +10,24 @@
 //! | Model | A kind of data, such as `sql` or `documents`. Its *items* are its tables or collections |
 //! | Trial | A run of one or more binaries, in turn, on a scratch copy of the files |
 //! | Reading | The record counts that one binary reported, in a trial or on the live node |
-//! | Rehearsal | The first check, made while the node still serves. The check is repeated after the drain |
+//! | Rehearsal | The trials that run while the node still serves. The host checks again after the drain |
 //! | Torn | A model is torn if its files changed while they were copied, so the trial proves nothing about it |
 //! | Finding | A note for the operator, which needs no consent |
 //!
-//! `gather` is the entry point:
+//! `gather` is the entry point. It returns `Evidence`, or a refusal of the start (`Stop::Objection`):
 //!
 //! | The target in its trial | Result |
 //! |---|---|
 //! | Reports the wrong version | A refusal |
-//! | Fails to start | `Evidence` that holds the error, or a refusal if the copy was torn |
-//! | Starts on an intact copy | The losses that `unreadable` finds |
+//! | Fails to start on an intact copy | `Evidence` that holds the error |
+//! | Fails to start on a torn copy | A refusal, because the torn files may be the cause |
+//! | Starts on an intact copy | `Evidence` of the data that the target cannot read |
 //! | Starts on a torn copy, in the rollback of a drained node | A refusal |
 //! | Starts on a torn copy otherwise | The losses in the intact models, and a finding for each torn one |
 //!
-//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
-//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! This crate performs no I/O, so the host runs the trials, and passes their results in `Facts`. An `ask_`
+//! function returns such a result. If the result is missing, the function returns `Stop::Ask`: the host then
+//! runs that trial, and calls the whole decision again.
 
 mod damage;
 pub(super) mod facts;
@@ -70,9 +72,9 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Returns the target's record counts for the models that it could read completely. These models
-    /// need no second trial after the drain. Returns `None` if the target did not start, or if the
-    /// trials were inconclusive.
+    /// Returns the target's record counts for the models that it could read completely. If the rehearsal
+    /// proves this for a model, the model needs no second trial after the drain. Returns `None` if the target
+    /// did not start, or if its reading could not be compared with the writer's.
     pub(crate) fn proven_readable(&self) -> Option<Reading> {
         if self.shortfall.is_inconclusive {
             return None;
@@ -109,6 +111,8 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     // The rehearsal of an update also predicts its rollback, by running the writer after the target.
     if forecasts_rollback(facts) {
         let writer = pair.as_ref().and_then(|pair| pair.writer);
+        // The forecast needs the counts from before the update. Prefer those of the live database, and
+        // otherwise use the writer's from the pair trial.
         let before_update = facts.counted().or(writer);
         match forecast::rollback(facts, before_update, target, trial.rollback) {
             Forecast::Complete(notes) => findings.extend(notes),
@@ -118,8 +122,8 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     }
     findings.extend(pair.iter().flat_map(uncompared_values));
     // A trial proves nothing about a torn model. An update may proceed anyway, because it is checked
-    // again after its restart and can still be rolled back. For a rollback, the check after the drain
-    // is the last one before the running process is replaced, so a torn model refuses it.
+    // again after its restart and can still be rolled back. A rollback has no such fallback, so it is
+    // refused if a model is still torn in the check after the drain.
     let is_last_check = facts.task.is_rollback && !facts.is_rehearsal();
     if is_last_check && let Some(model) = shortfall.torn.first() {
         return Err(refuse_torn(model));
@@ -142,13 +146,13 @@ fn refuse_torn(model: &str) -> Stop {
 
 /// Returns the records that the running database holds but never saves to its files.
 ///
-/// The caller uses this instead of `gather` for a rollback whose target is known to read the files.
-/// Such a rollback still loses the unsaved records. If the trial cannot run, no loss is returned, so
-/// the rollback proceeds.
+/// For a rollback whose target is known to read the files, the caller uses this instead of `gather`,
+/// because the unsaved records are all that the restart can lose. If the trial cannot run, no loss is
+/// returned, so the rollback proceeds.
 pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
-    // A record is known to be unsaved only if a periodic save has omitted it, so the database must save
-    // regularly. Waiting for that save takes time, so only the rehearsal does it, while the node still
-    // serves.
+    // A record is known to be unsaved only if the live database counts it and a periodic save has omitted
+    // it. The check therefore needs a live count, and a database that saves regularly. Waiting for a save
+    // takes time, so only the rehearsal does it, while the node still serves.
     let can_check = facts.layout.saves_regularly && facts.counted().is_some();
     if !can_check || !facts.is_rehearsal() || facts.task.policy.skip_rehearsal {
         return Ok(Vec::new());

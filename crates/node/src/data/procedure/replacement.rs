@@ -2,10 +2,13 @@
 //! outside a plan, for example by a package manager. Such a binary has passed no data checks. This
 //! check runs between restarts and only reports: it never stops or delays the database.
 //!
-//! A *reading* is one binary's count of the records, with the files that it *skipped* because it could not
-//! read them. A *trial* gets a reading by running a binary on a private copy of the files. The *reader* is
-//! the last binary that is known to read all the data. The *finding* is the stored result of this check: a
-//! binary, and the files that it skips.
+//! - A *reading* is one binary's count of the records, with the files that it *skipped* because it could
+//!   not read them.
+//! - A *trial* gets a reading by running a binary on a private copy of the files.
+//! - The *reader* is the last binary that is known to read all the data.
+//! - The *finding* is the stored result of this check: one binary, and the files that it skips.
+//!   `record_running` and `record_installed` replace it, and clear it if they are given no files. In that
+//!   case, `record_running` also makes the binary the reader.
 //!
 //! | The new binary | Its reading comes from | And is compared with |
 //! |---|---|---|
@@ -20,7 +23,8 @@ use super::questions::run_trial;
 use super::step::Step;
 use crate::data::records::{ModelFiles, newly_skipped};
 
-/// Examines the running and the `installed` binary, and stores the result for `Records::status`.
+/// Checks the running and the `installed` binary, and stores the finding for `status` to report. Does
+/// nothing if the database is not running, or if the host's stored `records` show that no check is due.
 pub(super) async fn check_replacement(
     host: &mut impl DataHost,
     installed: Digest,
@@ -28,6 +32,7 @@ pub(super) async fn check_replacement(
     let Process::Running(running) = host.observe_process().await? else {
         return Ok(());
     };
+    // A `Step` holds the host and its stored `records`. Save any change to them even if the check fails.
     let mut step = Step::load(host).await?;
     if !step.records.needs_replacement_check(running, installed) {
         return Ok(());
@@ -41,8 +46,7 @@ pub(super) async fn check_replacement(
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Checks the `running` binary, and then the `installed` one if it differs. Recording a binary with no
-    /// skipped files clears the finding.
+    /// Updates the finding: checks the `running` binary, and then the `installed` one if it differs.
     async fn check_replacement(
         &mut self,
         running: Digest,
@@ -50,14 +54,15 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), DataError> {
         let has_files = self.host.layout().storage == Storage::Directory;
         match self.records.reader().filter(|_| has_files) {
-            // There is no earlier binary or no data directory to compare with, so trust this
-            // binary.
+            // There is no reader or no data directory to compare with, so trust the running binary and
+            // make it the reader.
             None => self.records.record_running(running, ModelFiles::new()),
             Some(reader) if reader != running => self.check_running(reader, running).await?,
             // The reader is running again, so clear the finding about the binary that had replaced it.
             Some(_) if self.records.skipped_by_running().is_some() => {
                 self.records.record_running(running, ModelFiles::new());
             }
+            // The reader is running, and no finding is about a running binary.
             Some(_) => {}
         }
         // Only one finding is stored, and that of the running binary takes precedence.
@@ -81,8 +86,8 @@ impl<H: DataHost> Step<'_, H> {
     /// Records the files that the `running` binary skips, and that `reader` can read.
     async fn check_running(&mut self, reader: Digest, running: Digest) -> Result<(), DataError> {
         let live = self.read_running(running).await?;
-        // Drop the files that are no longer skipped from the finding, and report those that were
-        // overwritten.
+        // Remove from the finding the files that are no longer skipped. If this same binary skipped such a
+        // file before, the file must have been overwritten or deleted, which is reported as a loss.
         self.records.review_unread(running, &live);
         // Compared with an empty reading, this is every file that the binary skips.
         let skipped = newly_skipped(&Reading::default(), &live);
@@ -91,7 +96,8 @@ impl<H: DataHost> Step<'_, H> {
         // A trial is expensive, so run one only if the skipped files differ from the recorded ones.
         if !skipped.is_empty() && skipped != files {
             // A file that the reader skips too is damaged, which is not the new binary's fault. If the
-            // reader's trial fails, compare with the last stored reading, provided that it is the reader's.
+            // reader's trial fails, use the last stored reading instead. That reading belongs to the binary
+            // that last wrote the files (`writer`), so it is usable only if that binary is the reader.
             let is_last_writer = self.records.writer() == Some(reader);
             let last = self.records.last_reading().filter(|_| is_last_writer);
             let last = last.cloned().unwrap_or_default();
