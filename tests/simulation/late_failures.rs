@@ -303,8 +303,8 @@ fn fail(world: &mut World, case: &mut Case, random: &mut Random) -> Result<(), V
 fn rare_cases_pass() {
     let late: crate::Simulate = simulate;
     crate::assert_rare_seeds(&[
-        (late, 1_831, "a rollback restores a torn file"),
-        (late, 2_668, "the printed rollback is refused twice"),
+        (late, 51, "a rollback restores a torn file"),
+        (late, 48, "the printed rollback is refused twice"),
     ]);
 }
 

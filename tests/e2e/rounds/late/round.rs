@@ -14,6 +14,7 @@ use super::lab::Lab;
 use super::script::{Failure, Moment, Script};
 use super::{after_plan, checker, clients, full_disk, operator, release, stop};
 use crate::real_aegis::NEW;
+use crate::rounds::data::dataset::Dataset;
 use crate::rounds::data::ledger::BEFORE_ROLL;
 use crate::rounds::data::requests;
 use crate::rounds::data::workload::Workload;
@@ -197,7 +198,13 @@ async fn reach_moment(round: &Round) -> String {
         } else {
             node
         };
-        release::crash(round, node, round.lab.database_process(node).unwrap());
+        let pid = round.lab.database_process(node).unwrap();
+        // The host renews its export within a second, so only a secret that is this new is lost.
+        let workload = &round.workloads[node];
+        workload
+            .insert(Dataset::Secrets, round.timeline.now())
+            .await;
+        release::crash(round, node, pid);
     }
     match script.moment {
         Moment::Soak | Moment::OperatorPause => {}
