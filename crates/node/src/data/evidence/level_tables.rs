@@ -18,6 +18,7 @@
 //! | The table was level before the outage | A table that has always differed |
 //! | All peers have the same number of rows | An unreplicated write to a peer |
 //! | The peers' rows have since changed in a way that explains the gap | An unreplicated write to this node |
+//! | The peers have rows in the table | A peer that has lost its own data, as one without a data directory does in a reboot |
 //! | Two readings show the same gap | A write in flight |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,9 @@ impl TableCounts {
             return 0;
         };
         let peer_rows = self.local_rows(table).cast_signed() - gap;
+        if peer_rows == 0 {
+            return 0;
+        }
         overlap(gap, level_rows.cast_signed() - peer_rows)
     }
 }
@@ -196,7 +200,6 @@ mod tests {
             ("555", "533", "533", 2),
             ("55", "58", "58", -3),
             ("---", "-33", "-33", -3),
-            ("555", "5--", "5--", 5),
         ] {
             assert_eq!(gap(before, first, last, 0), Some(expected), "{last}");
         }
@@ -211,6 +214,8 @@ mod tests {
             ("555", "355"),
             ("555", "575"),
             ("000", "357"),
+            ("55", "5-"),
+            ("555", "500"),
         ] {
             assert_eq!(gap(before, after, after, 0), Some(0), "{before} {after}");
         }
