@@ -178,9 +178,11 @@ fn count_stored_without_runs_continues() {
         harness.disk = serde_json::from_value::<Ledger>(stored).unwrap();
         assert_eq!(harness.disk.crash_count(), 3);
 
+        // An exit is reported only once the restarted daemon knows that a plan is active.
         harness.applied.is_plan_active = true;
-        harness.model.pid += 1;
         harness.crash();
+        harness.run_for(500);
+        harness.model.pid += 1;
         harness.run_for(1_000);
         let notices = harness.notices().into_iter();
         let exits = notices.filter(|it| matches!(it, Notice::Exited(_))).count();
