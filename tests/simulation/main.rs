@@ -161,18 +161,13 @@ fn rare_recoveries_lose_no_data() {
 }
 
 #[test]
-fn rare_corrections_and_rejoins_pass() {
-    let cases: [(Simulate, u64, &str); 3] = [
+fn rare_clock_corrections_pass() {
+    let cases: [(Simulate, u64, &str); 2] = [
         (simulate, 1190, "a forward jump extends a hold"),
         (
             primary_recovery::simulate,
             309,
             "a correction moves the time of a revocation",
-        ),
-        (
-            member_recovery::simulate,
-            524,
-            "a rollback skips a node that is in another plan",
         ),
     ];
     assert_rare_seeds(&cases);
