@@ -38,8 +38,12 @@ impl Catalog {
     /// Returns the data directory, near which the copies are stored. It is `None` if neither the
     /// configuration nor the database's last known arguments name one.
     fn location(&self, state: &State) -> Option<Location> {
-        let (configured, launch) = (self.data_dir.as_ref(), state.last_launch());
-        Location::find(&self.adapter, configured, launch, &self.helper.directory)
+        Location::find(
+            &self.adapter,
+            self.data_dir.as_ref(),
+            state.last_launch(),
+            &self.helper.directory,
+        )
     }
 
     /// Returns the copies, oldest first.
@@ -78,8 +82,9 @@ impl Catalog {
     pub async fn delete(&self, id: CopyId) -> Result<(), Error> {
         let exists = self.list().await?.iter().any(|copy| copy.id == id);
         let state = State::load(&self.helper).await?;
-        let Some(location) = self.location(&state).filter(|_| exists) else {
-            return Err(Error::NoSuchCopy(id));
+        let location = match self.location(&state) {
+            Some(location) if exists => location,
+            _ => return Err(Error::NoSuchCopy(id)),
         };
         if state.records.needs(&id) {
             return Err(Error::InUse(id));

@@ -18,9 +18,10 @@ pub(super) fn inspector(
 ) -> io::Result<impl Fn(&Path) -> io::Result<Option<fs::Metadata>>> {
     // The daemon's sandbox can make the directory look empty. Every file would then wrongly appear
     // to be missing.
-    fs::read_dir(data_dir)?
-        .next()
-        .ok_or(ErrorKind::NotFound)??;
+    let Some(first_entry) = fs::read_dir(data_dir)?.next() else {
+        return Err(ErrorKind::NotFound.into());
+    };
+    first_entry?;
     Ok(move |entry: &Path| {
         let mut path = data_dir.to_owned();
         let mut found = None;

@@ -2,8 +2,7 @@
 //! on this host.
 //!
 //! The checks count the records around a restart, rehearse the update on a copy of the data, and store
-//! the writes that peers replicate while the database is down. The *listener* is the process that stores
-//! those writes. Its firewall rules divert them to it, and keep clients out during the restart.
+//! the writes that peers replicate while the database is down.
 
 use std::time::Duration;
 
@@ -89,6 +88,13 @@ impl DataPreview {
                 "the rehearsal cannot run ({why}), so plans on this host need --skip-rehearsal"
             ));
         }
+        warnings.extend(self.listener_warnings().await);
+        warnings
+    }
+
+    /// Warns if this host cannot run a listener, or if the listener's rules would lock the daemon out.
+    async fn listener_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
         if self.adapter.can_refuse_clients()
             && let Err(why) = self.helper.run::<()>(Job::ProbeListener).await
         {

@@ -3,8 +3,7 @@
 //!
 //! 1. `check_stop` refuses if a stop would lose data that `--accept-loss` (the *consent*) does not
 //!    cover.
-//! 2. `store_writes` starts the *listener*, a process that stores the writes that peers replicate
-//!    while the database is down.
+//! 2. `store_writes` starts the listener, which stores the peers' writes while the database is down.
 //! 3. `export` saves the secrets, which Aegis forgets when it restarts, and lists what a reboot
 //!    still loses.
 //!
@@ -45,31 +44,43 @@ pub(crate) async fn prepare(
         aegis.retry_login();
     }
     let intent = protector.site.link.applied().and_then(|it| it.intent);
-    // The intent is the leader's instruction for this node. For a restore, it names the binary that
-    // will read the backup.
-    let restore = intent.as_ref().filter(|it| it.backup_to_restore.is_some());
-    let restored = restore.and_then(|it| Some(it.goal.target_binary()?.digest));
+    let backup_reader = intent
+        .as_ref()
+        .filter(|it| it.backup_to_restore.is_some())
+        .and_then(|it| it.goal.target_binary())
+        .map(|binary| binary.digest);
     let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
     let steps = async {
-        if let Some(target) = restored {
-            return Box::pin(prepare_restore(protector, target)).await;
+        match backup_reader {
+            Some(target) => Box::pin(prepare_restore(protector, target)).await,
+            None => prepare_stop(protector, &policy).await,
         }
-        let accepted = Box::pin(check_stop(protector, &policy))
-            .await
-            .map_err(check_failure)?;
-        let holds_writes = Box::pin(store_writes(protector, &policy))
-            .await
-            .map_err(check_failure)?;
-        let mut output = export(protector).await.map_err(export_failure)?;
-        if let EffectOutput::Data(outcome) = &mut output {
-            outcome.protection.holds_writes = holds_writes;
-            outcome.notes.extend(accepted.iter().map(NodeFinding::from));
-        }
-        Ok::<_, Failure>(output)
     };
-    let prepared = timeout(time_limit.as_duration(), steps).await;
-    prepared
-        .map_err(|_| export_failure(DataError::failed(format!("timed out after {time_limit}"))))?
+    match timeout(time_limit.as_duration(), steps).await {
+        Ok(prepared) => prepared,
+        Err(_) => {
+            let why = DataError::failed(format!("timed out after {time_limit}"));
+            Err(export_failure(why))
+        }
+    }
+}
+
+async fn prepare_stop(protector: &Protector, policy: &DataPolicy) -> Result<EffectOutput, Failure> {
+    let accepted_losses = Box::pin(check_stop(protector, policy))
+        .await
+        .map_err(check_failure)?;
+    let holds_writes = Box::pin(store_writes(protector, policy))
+        .await
+        .map_err(check_failure)?;
+    if !may_hold_secrets(&protector.site).await {
+        return Ok(EffectOutput::Nothing);
+    }
+    let mut outcome = export(protector).await.map_err(export_failure)?;
+    outcome.protection.holds_writes = holds_writes;
+    outcome
+        .notes
+        .extend(accepted_losses.iter().map(NodeFinding::from));
+    Ok(EffectOutput::Data(outcome))
 }
 
 /// Checks the consent and exports the secrets, before a database backup is restored. `target` is the
@@ -104,7 +115,7 @@ pub(crate) async fn check_restore(
     }
     let intent = protector.site.link.applied().and_then(|it| it.intent);
     let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
-    let mut session = Session::new(protector, protector.state_file.lock().await?);
+    let mut session = Session::begin_without_adopting(protector).await?;
     procedure::check_backup_restore(&mut session, &policy, target).await
 }
 
@@ -128,9 +139,10 @@ fn check_failure(objection: Objection) -> Failure {
 }
 
 fn export_failure(why: DataError) -> Failure {
-    let kind = match why.is_disk_full() {
-        true => FailureKind::DiskFull,
-        false => FailureKind::Transient,
+    let kind = if why.is_disk_full() {
+        FailureKind::DiskFull
+    } else {
+        FailureKind::Transient
     };
     Failure::new(kind, format!("the export of the secrets failed: {why}"))
 }
@@ -144,7 +156,7 @@ pub(crate) async fn check_stop(
     if !may_hold_secrets(&protector.site).await {
         return Ok(Vec::new());
     }
-    let mut session = Session::new(protector, protector.state_file.lock().await?);
+    let mut session = Session::begin_without_adopting(protector).await?;
     procedure::check_stop(&mut session, policy).await
 }
 
@@ -166,54 +178,62 @@ async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool
 }
 
 /// Exports the secrets, and returns the notes that tell the operator what a reboot keeps and loses.
-async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
-    let site = &protector.site;
-    if !may_hold_secrets(site).await {
-        return Ok(EffectOutput::Nothing);
-    }
+async fn export(protector: &Protector) -> Result<DataOutcome, DataError> {
     let mut session = Session::begin(protector).await?;
-    let mut notes = procedure::export_for_reboot(&mut session).await?;
+    let mut reboot_notes = procedure::export_for_reboot(&mut session).await?;
+    reboot_notes.extend(notes_about_peers(protector).await);
+    let mut notes = Vec::from_iter(reboot_notes.iter().map(NodeFinding::notice));
+
+    // Aegis forgets some kinds of data at any restart, and the host cannot export them.
+    let mut forgotten = session.find_unprotected().await;
+    forgotten.retain(|it| matches!(it, Finding::Forgotten(_)));
+    notes.extend(forgotten.iter().map(NodeFinding::from));
+
+    if protector.site.strands_writes().await {
+        notes.push(NodeFinding::strands_writes());
+    }
+    Ok(DataOutcome {
+        notes,
+        outlook: reboot_notes.iter().map(RebootNote::outlook).max(),
+        ..DataOutcome::default()
+    })
+}
+
+/// Returns the warnings about the writes of the peers on other hosts, and about the data of the peers on this
+/// host (the *neighbors*), which a reboot stops too.
+async fn notes_about_peers(protector: &Protector) -> Vec<RebootNote> {
+    let site = &protector.site;
+    let mut notes = Vec::new();
     let neighbors = nodes_on_this_host(site).await;
-    // A reboot stops the listener too. If any peer is on another host, that peer keeps accepting writes, so
-    // warn that this node will miss them. If the database does not report in time whether it replicates,
-    // assume that it does.
-    if neighbors.len() < site.link.peers().len() && replicates(site, true).await {
+
+    // A reboot stops the listener too, so this node will miss the writes of a peer on another host.
+    let has_remote_peer = neighbors.len() < site.link.peers().len();
+    let result_without_response = true;
+    if has_remote_peer && replicates(site, result_without_response).await {
         notes.push(RebootNote::ReplicatedWrites);
     }
-    // A reboot also stops the other nodes of this host (`neighbors`), whose secrets this drain does not
-    // export. Warn about them, unless the host exports secrets at shutdown.
+    // This drain does not export the neighbors' secrets.
     if !neighbors.is_empty() && !protector.secrets.exports_at_shutdown() {
         let names = neighbors.iter().map(|peer| peer.name.clone());
         notes.push(RebootNote::SharedHost(names.collect()));
     }
-    // Also warn about each neighbor that may have no data directory, because a reboot erases its data.
+    // A reboot erases the data of a neighbor that has no data directory.
     let checks = neighbors.into_iter().map(|peer| async move {
         let is_in_memory = site.link.is_in_memory(&peer).await;
         RebootNote::of_neighbor(peer.name, is_in_memory)
     });
     notes.extend(join_all(checks).await.into_iter().flatten());
-    // Also list the kinds of data that Aegis forgets at any restart and that the host cannot export.
-    let mut unprotected = session.find_unprotected().await;
-    unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
-    let mut findings = Vec::from_iter(notes.iter().map(NodeFinding::notice));
-    findings.extend(unprotected.iter().map(NodeFinding::from));
-    // A load balancer may send this node's clients to another node during the drain. Aegis does not
-    // replicate every write, so warn that some of their writes will be missing here when they return.
-    if site.strands_writes().await {
-        findings.push(NodeFinding::strands_writes());
-    }
-    Ok(EffectOutput::Data(DataOutcome {
-        notes: findings,
-        outlook: notes.iter().map(RebootNote::outlook).max(),
-        ..DataOutcome::default()
-    }))
+    notes
 }
 
-/// Returns the peers whose address belongs to this machine, because a reboot stops them too.
+/// Returns the peers whose address belongs to this machine. A peer whose name does not resolve in time counts
+/// as remote.
 async fn nodes_on_this_host(site: &Site) -> Vec<Peer> {
     let lookups = site.link.peers().into_iter().map(|peer| async move {
-        let address = timeout(RESOLVE_TIMEOUT, resolve_one(&peer.address)).await;
-        is_local_address(address.ok()?.ok()?.ip()).then_some(peer)
+        match timeout(RESOLVE_TIMEOUT, resolve_one(&peer.address)).await {
+            Ok(Ok(address)) if is_local_address(address.ip()) => Some(peer),
+            _ => None,
+        }
     });
     join_all(lookups).await.into_iter().flatten().collect()
 }

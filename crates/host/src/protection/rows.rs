@@ -49,11 +49,14 @@ enum Depth {
 impl Depth {
     /// Runs `step` with this depth's timeout. The timeout of `Quick` is short, because plans use that
     /// depth, and a hung database must not delay a restart.
-    async fn limit<T>(
+    async fn with_timeout<T>(
         self,
         step: impl Future<Output = Result<T, DataError>>,
     ) -> Result<T, DataError> {
-        let seconds = if self == Self::Quick { 2 } else { 15 };
+        let seconds = match self {
+            Self::Quick => 2,
+            Self::Full => 15,
+        };
         let result = timeout(Duration::from_secs(seconds), step).await;
         result.map_err(|_| DataError::NoResponse {
             detail: format!("the count took over {seconds}s"),
@@ -97,7 +100,8 @@ pub(super) async fn table_counts(
     let Ok(aegis) = site.adapter.as_aegis() else {
         return Ok(None);
     };
-    if peer_arguments(launch).is_empty() || !Depth::Quick.limit(accepts_writes(site)).await? {
+    if peer_arguments(launch).is_empty() || !Depth::Quick.with_timeout(accepts_writes(site)).await?
+    {
         return Ok(None);
     }
     if sampling != Sampling::Once {
@@ -105,7 +109,7 @@ pub(super) async fn table_counts(
     }
     let peers = site.link.peers();
     let nodes = Nodes::new(aegis, &site.address, &peers, Depth::Quick);
-    let mut lists = nodes.list().await;
+    let mut lists = nodes.list_stored_rows().await;
     let local = lists.remove(0)?;
     let peers = lists.into_iter().map(Result::ok).collect();
     Ok(Some(TableCounts { local, peers }))
@@ -139,33 +143,39 @@ impl<'a> Nodes<'a> {
     /// Reads the tables, and then reads those that differ again. Returns the differences that remain,
     /// other than those already `known`.
     async fn compare(&self, known: &RowGaps) -> Comparison {
-        let mut comparison = self.read(known, None).await;
+        let mut comparison = self.compare_once(known, None).await;
         for pause in CONFIRMATION_PAUSES {
             let tables = comparison.tables_to_confirm();
             if tables.is_empty() {
                 break;
             }
             sleep(pause).await;
-            comparison.confirm(&self.read(known, Some(&tables)).await);
+            comparison.confirm(&self.compare_once(known, Some(&tables)).await);
         }
         comparison
     }
 
     /// Lists the stored rows on every node at once.
-    async fn list(&self) -> Vec<Result<Items, DataError>> {
-        let lists = self.counters.iter().map(|it| self.depth.limit(it.list()));
+    async fn list_stored_rows(&self) -> Vec<Result<Items, DataError>> {
+        let lists = self
+            .counters
+            .iter()
+            .map(|it| self.depth.with_timeout(it.list()));
         join_all(Vec::from_iter(lists)).await
     }
 
     /// Counts live rows on all nodes concurrently, and compares this node's counts with each peer's. If
     /// `only` is set, it names the tables to count. Otherwise the depth selects them.
-    async fn read(&self, known: &RowGaps, only: Option<&BTreeSet<String>>) -> Comparison {
-        let lists = self.list().await;
+    async fn compare_once(&self, known: &RowGaps, only: Option<&BTreeSet<String>>) -> Comparison {
+        let lists = self.list_stored_rows().await;
         let has_few_tables = lists.iter().flatten().all(|it| it.len() <= FULL_TABLES_MAX);
+        let differs_between_nodes = |table: &String, rows: &u64| {
+            lists.iter().flatten().any(|it| it.get(table) != Some(rows))
+        };
         let is_wanted = |table: &String, rows: &u64| match only {
             Some(only) => only.contains(table),
             None if self.depth == Depth::Full && has_few_tables => true,
-            None => lists.iter().flatten().any(|it| it.get(table) != Some(rows)),
+            None => differs_between_nodes(table, rows),
         };
         let mut counts = Vec::new();
         for (counter, list) in self.counters.iter().zip(&lists) {
@@ -173,7 +183,7 @@ impl<'a> Nodes<'a> {
             if let Ok(list) = &mut list {
                 list.retain(|table, rows| is_wanted(table, rows));
             }
-            counts.push(self.depth.limit(count(counter, list)));
+            counts.push(self.depth.with_timeout(count_live_rows(counter, list)));
         }
         let mut counts = join_all(counts).await;
         let local = counts.remove(0);
@@ -183,7 +193,7 @@ impl<'a> Nodes<'a> {
 }
 
 /// Counts the live rows of the tables in `list`, or returns the error with which the listing failed.
-async fn count(
+async fn count_live_rows(
     counter: &RowCounter<'_>,
     list: Result<Items, DataError>,
 ) -> Result<Tables, DataError> {

@@ -31,6 +31,7 @@ pub(super) fn running_holder(carry: &Carry) -> Option<ProcessIdentity> {
 /// Returns the process of this run, if it has not exited.
 pub(super) fn running_process(run: Run) -> Option<ProcessIdentity> {
     let (pid, start_ticks) = run.id;
-    Some(ProcessIdentity { pid, start_ticks })
-        .filter(|it| it.is_running() && !run.is_from_another_boot(current_boot()))
+    let process = ProcessIdentity { pid, start_ticks };
+    let is_alive = process.is_running() && !run.is_from_another_boot(current_boot());
+    is_alive.then_some(process)
 }

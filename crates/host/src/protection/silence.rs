@@ -38,8 +38,10 @@ struct Tracked {
 impl Tracked {
     /// Returns the background request's error if the server hangs.
     fn hang(&self) -> Option<DataError> {
-        let error = self.unanswered_count.clone();
-        error.filter(|_| self.silence.has_lasted(STALL_MAX))
+        if !self.silence.has_lasted(STALL_MAX) {
+            return None;
+        }
+        self.unanswered_count.clone()
     }
 }
 
@@ -73,7 +75,10 @@ impl SilenceTracker {
         // Send the request only after a probe that timed out. A probe that fails at once, as when a
         // starting server refuses the connection, does not suggest a hang.
         let has_timed_out = probe.waited_ms >= timeout.0;
-        if let Some(silence) = silence.filter(|it| has_timed_out && it.has_lasted(COUNT_AFTER)) {
+        if has_timed_out
+            && let Some(silence) = silence
+            && silence.has_lasted(COUNT_AFTER)
+        {
             self.try_count(silence, adapter.clone());
         }
     }

@@ -82,7 +82,8 @@ impl State {
     }
 
     pub(crate) async fn save(&self, helper: &Helper) -> Result<(), DataError> {
-        let (helper, state) = (helper.clone(), self.clone());
+        let helper = helper.clone();
+        let state = self.clone();
         let saved = run_blocking(move || {
             helper.create_directory()?;
             json_file::write(&helper.directory.join(FILE), &state)

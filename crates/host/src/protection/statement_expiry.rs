@@ -1,5 +1,5 @@
 //! Tracks the age of the undelivered SQL statements, and deletes them when they expire. The periodic
-//! task that expires the copies of the data (`copy_upkeep`) calls this module.
+//! task that expires the copies of the data (`copies::upkeep`) calls this module.
 //!
 //! While the database is down, the listener process stores the statements that peers replicate to the
 //! database. A statement is *undelivered* if it could not be replayed afterwards. Its file is kept for
@@ -13,9 +13,13 @@ use std::fs;
 use std::path::PathBuf;
 
 use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::run_blocking;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::COPY_KEPT_MS;
+use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
+
+use super::session::Session;
 
 /// How long the set of undelivered statements has been unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +32,7 @@ pub(super) struct StatementAge {
 impl StatementAge {
     /// Returns the age of the files at `paths`, or `None` if there are none. `previous` is the result
     /// of the last check, which ran `elapsed_ms` ago.
-    pub(super) fn next(previous: Option<Self>, paths: &[PathBuf], elapsed_ms: u64) -> Option<Self> {
+    fn next(previous: Option<Self>, paths: &[PathBuf], elapsed_ms: u64) -> Option<Self> {
         if paths.is_empty() {
             return None;
         }
@@ -43,18 +47,42 @@ impl StatementAge {
         Some(Self { listing, age_ms })
     }
 
-    pub(super) const fn has_expired(self) -> bool {
+    const fn has_expired(self) -> bool {
         self.age_ms >= COPY_KEPT_MS
     }
 }
 
+/// Ages the undelivered statements by `elapsed_ms`, and deletes them if they have expired, unless they
+/// `are_needed`.
+pub(super) async fn sweep(
+    session: &mut Session<'_>,
+    elapsed_ms: u64,
+    are_needed: bool,
+) -> Result<(), DataError> {
+    let control = session.site.control();
+    let paths = run_blocking(move || control.undelivered()).await?;
+    // If the node has lost writes and no operator has acknowledged that yet, the statements are the only
+    // record of those writes. Their age is reset until the acknowledgement, so that they cannot expire.
+    let age = if session.protector.has_lost_writes() {
+        None
+    } else {
+        StatementAge::next(session.state.statement_age, &paths, elapsed_ms)
+    };
+    if !are_needed && age.is_some_and(StatementAge::has_expired) {
+        run_blocking(move || delete(&paths)).await?;
+    }
+    session.state.statement_age = age;
+    session.state.persist().await
+}
+
 /// Deletes each path. A path is the file of one statement, or a directory with all the statements that
 /// a listener had not replayed when it exited. Blocking.
-pub(super) fn delete(paths: &[PathBuf]) -> Result<(), Error> {
+fn delete(paths: &[PathBuf]) -> Result<(), Error> {
     for path in paths {
-        let removed = match path.is_dir() {
-            true => fs::remove_dir_all(path),
-            false => fs::remove_file(path),
+        let removed = if path.is_dir() {
+            fs::remove_dir_all(path)
+        } else {
+            fs::remove_file(path)
         };
         removed.map_err(io_context("remove", path))?;
     }

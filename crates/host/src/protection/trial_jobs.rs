@@ -1,19 +1,18 @@
-//! Runs a trial, by turning it into a job for the root helper.
+//! Runs trials and conversions, by turning them into jobs for the root helper.
 //!
-//! A *trial* starts database binaries one after the other on a scratch copy of the data, and counts the
-//! records that each reads. The run of one binary is a *step*. Only the root helper, a privileged process,
-//! can set up the sandbox in which the binaries run.
-//!
-//! A `DataTask` describes the restart that the trial is for, and its *target* is the binary that the
-//! restart will start. A `Session` gives the data checks access to this host and to their stored state.
+//! A trial starts database binaries one after the other on a scratch copy of the data, and counts the
+//! records that each reads. The run of one binary is a *step*. A *conversion* exports one model, such as
+//! `sql`, in a form that an older binary reads.
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::{excerpts, proc, run_blocking};
+use aegis_updates_host_os::{excerpts, proc, run_blocking, step_span};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Conversion, Trial, TrialOutcome};
+use tokio::time::Instant;
 
 use super::session::Session;
 use crate::helper::Job;
@@ -21,8 +20,7 @@ use crate::helper::file_jobs::Location;
 use crate::helper::trial::{Step, TrialJob};
 
 impl Session<'_> {
-    /// Runs the trial's binaries in order. With `conversion`, the trial also exports one kind of data, such
-    /// as `sql`, in a form that an older binary reads.
+    /// Runs the trial's binaries in order, and also the `conversion`, if one is given.
     ///
     /// If a binary is no longer on this host, the trial runs the binaries before it, and then ends with a
     /// failed step. If the missing binary is the target, this returns an error instead, because the trial
@@ -50,8 +48,6 @@ impl Session<'_> {
         if !steps.is_empty() {
             let location = self.known_location()?;
             let job = self.trial_job(task, trial, location, steps).await?;
-            // A rehearsal (the trials before a restart) also measures once how long the target's restart
-            // takes.
             let timing = self.timing_for(task, trial).await;
             let job = TrialJob {
                 conversion,
@@ -67,6 +63,40 @@ impl Session<'_> {
             outcome.steps.push(Err(why));
         }
         Ok(outcome)
+    }
+
+    /// Converts the data of the running database.
+    pub(super) async fn convert_live_data(
+        &mut self,
+        conversion: &Conversion,
+    ) -> Result<Reading, DataError> {
+        let job = Job::Convert {
+            location: self.known_location()?,
+            conversion: conversion.clone(),
+            is_background: self.is_rehearsal,
+        };
+        let began = Instant::now();
+        let exported = step_span("convert", self.site.helper.run(job)).await;
+        self.observations.conversion = began.elapsed();
+        exported
+    }
+
+    /// Converts the data that `trial` reads.
+    pub(super) async fn convert_in_trial(
+        &self,
+        task: &DataTask,
+        trial: &Trial,
+        conversion: &Conversion,
+    ) -> Result<Reading, DataError> {
+        let mut outcome = self
+            .run_trial(task, trial, Some(conversion.clone()))
+            .await?;
+        // A model is *torn* if the live database wrote its files while they were being copied for the trial.
+        // The scratch copy may then be inconsistent.
+        if let Some(model) = outcome.torn.take(&conversion.model) {
+            return Err(DataError::Torn { model });
+        }
+        outcome.reading().cloned().map_err(DataError::unavailable)
     }
 
     /// Has the helper run the job, and returns the outcome without the binaries' output.
@@ -108,11 +138,7 @@ impl Session<'_> {
             stops_last: trial.stops_last,
             conversion: None,
             timing: None,
-            // Run at a low priority while the node serves, as it does during the rehearsal before its
-            // restart.
             is_background: self.is_rehearsal || self.is_background,
-            // Aegis's API does not list every table and metric. The helper therefore gets the names that
-            // this host already knows, and counts those too.
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),
             address: super::peers::resolve_one(&self.site.address).await?,

@@ -24,9 +24,9 @@ pub(super) struct GraphVersion {
 
 /// The graph's cached record counts (`Items`), and the `GraphVersion` at which they were taken.
 #[derive(Default)]
-pub(in crate::protection) struct GraphCount(Mutex<Option<(GraphVersion, Items)>>);
+pub(in crate::protection) struct GraphCache(Mutex<Option<(GraphVersion, Items)>>);
 
-impl GraphCount {
+impl GraphCache {
     /// Returns the cached count, if it was taken at this version of the graph.
     pub(super) fn get(&self, version: GraphVersion) -> Option<Items> {
         let last = self.0.locked();
@@ -41,10 +41,13 @@ impl GraphCount {
     /// `survey` describes the data files. If it shows that Aegis cannot write the graph's file, the cache
     /// is emptied, because the graph could then change while its version stays the same.
     pub(super) fn update(&self, version: Option<GraphVersion>, reading: &Reading, survey: &Survey) {
-        let items = reading
-            .items(GRAPH.name)
-            .filter(|_| survey.is_graph_writable());
-        *self.0.locked() = version.zip(items.cloned());
+        let entry = match (version, reading.items(GRAPH.name)) {
+            (Some(version), Some(items)) if survey.is_graph_writable() => {
+                Some((version, items.clone()))
+            }
+            _ => None,
+        };
+        *self.0.locked() = entry;
     }
 }
 

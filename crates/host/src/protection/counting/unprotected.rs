@@ -2,9 +2,8 @@
 //! before and after a restart, so they miss whatever cannot be counted. A plan tells the operator about
 //! such data in a `Finding`.
 //!
-//! A *model* is a kind of data that the host can count, such as `sql` or `documents`. A *survey* is the
-//! root helper's examination of the data directory. A file is *unclaimed* if it belongs to no known
-//! model.
+//! A *survey* is the root helper's examination of the data directory. A file is *unclaimed* if it belongs to
+//! no known model.
 
 use aegis_updates_host_database::aegis::{OLD_SECRETS, Survey};
 use aegis_updates_model::data::error::DataError;

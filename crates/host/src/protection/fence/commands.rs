@@ -1,9 +1,8 @@
 //! Keeps the fence from blocking the commands that systemd runs around a restart.
 //!
-//! The *fence* is the set of firewall rules with which the *listener* process makes clients wait during a
-//! planned restart. A command of the database's systemd unit, such as `ExecStop=`, may also connect to the
-//! database. That would cause a deadlock: the command waits for the restart to end, and the restart waits
-//! for the command.
+//! The fence makes clients wait during a planned restart. A command of the database's systemd unit, such as
+//! `ExecStop=`, may also connect to the database. That would cause a deadlock: the command waits for the
+//! restart to end, and the restart waits for the command.
 //!
 //! The daemon therefore either *admits* the command, which lets it through the fence, or resets the
 //! command's connection. The fence's `Terms` state who is kept out: `Everyone`, or everyone `Except` the

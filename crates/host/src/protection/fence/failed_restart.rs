@@ -1,9 +1,5 @@
 //! Keeps the fence from prolonging the outage after a restart has failed.
 //!
-//! During a planned restart, the *listener* process keeps clients from the database with firewall rules,
-//! the *fence*. The listener also stores the writes that the database's peers replicate, and replays them
-//! later. `Terms` name who is kept from the database: everyone, only the peers, or nobody.
-//!
 //! Clients are normally let in only after the restarted database has passed the data checks. This file lets
 //! them in earlier in two cases:
 //!
@@ -12,6 +8,8 @@
 //! - If the host makes no further attempt to restart the database, it has *given up*. `review` then keeps
 //!   the fence only while there is a reason. For example, data may be missing, and clients' writes could
 //!   make that loss permanent.
+//!
+//! The fence's `Terms` name who is kept from the database: everyone, only the peers, or nobody.
 
 use aegis_updates_host_os::{MutexExt as _, since_boot_ms};
 use aegis_updates_model::base::digest::Digest;
@@ -85,15 +83,19 @@ impl FenceControl {
 
     /// If the host has given up but still shuts clients out, returns the reason that `review` has recorded.
     pub(crate) fn cause(&self) -> Option<FenceCause> {
-        let cause = self.cause.locked().map(|(cause, _since_ms)| cause);
-        cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
+        let (cause, _since_ms) = (*self.cause.locked())?;
+        self.is_fenced_after_giving_up().then_some(cause)
+    }
+
+    fn is_fenced_after_giving_up(&self) -> bool {
+        self.has_given_up() && self.shuts_clients_out()
     }
 
     /// Lets clients in if the host has given up and the fence protects nothing. Otherwise records why the
     /// fence stays, and since when. The pure function `review` in the `node` crate decides. Called every
     /// second.
     pub(crate) async fn review(&self, probe: &HealthProbe) -> Result<(), DataError> {
-        if !self.has_given_up() || !self.shuts_clients_out() {
+        if !self.is_fenced_after_giving_up() {
             *self.cause.locked() = None;
             return Ok(());
         }

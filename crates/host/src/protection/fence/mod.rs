@@ -26,7 +26,7 @@ use aegis_updates_model::data::shut_out::FenceCause;
 use aegis_updates_node::data::fence::Terms;
 use tokio::time::{sleep, timeout};
 
-pub(super) use self::restart::boot_time;
+pub(super) use self::restart::begin_client_wait;
 use super::listener_start::POLL_INTERVAL;
 use super::peers::local_settings;
 use super::site::Site;

@@ -1,9 +1,5 @@
 //! Directs the listener through one planned restart of the database.
 //!
-//! The *listener* is a separate process. While it is *held*, its firewall rules keep clients from the
-//! database (the *fence*), and it stores the writes that peers replicate. Once it is *released*, it
-//! replays those writes and lets clients in.
-//!
 //! | Method | When it runs |
 //! |---|---|
 //! | `prepare_listener` | While the node still serves |
@@ -17,10 +13,6 @@
 //! `Standby` starts the listener, and keeps it running for the rest of the plan. It also watches for
 //! *outages*, in which neither the database nor the listener receives the peers' writes. Its *record* is
 //! stored state that collects the notes and the possible losses to report to the operator.
-//!
-//! If the database does not start even in a rollback, the firewall rules may be the cause. The host then
-//! *steps aside*: it tries once more without the rules. `State::has_stepped_aside` is set if that attempt
-//! has started the database.
 
 use std::time::Duration;
 
@@ -45,9 +37,16 @@ use crate::protection::state_file::StateGuard;
 /// deadline.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the ID of the current boot and the milliseconds since that boot. `State::held_since` stores
-/// this value when clients are shut out.
-pub(in crate::protection) fn boot_time() -> Option<(Digest, u64)> {
+/// Records that clients begin to wait now, unless an earlier attempt at this restart has already shut them
+/// out.
+pub(in crate::protection) fn begin_client_wait(state: &mut State) {
+    if state.restart_coverage.is_none() {
+        state.held_since = boot_time();
+    }
+}
+
+/// Returns the ID of the current boot and the milliseconds since that boot.
+fn boot_time() -> Option<(Digest, u64)> {
     let now = BootClock::read().ok()?.now();
     Some((now.boot, now.ms))
 }
@@ -55,9 +54,10 @@ pub(in crate::protection) fn boot_time() -> Option<(Digest, u64)> {
 /// Returns the time since an earlier `boot_time`, or `None` if the host has rebooted meanwhile.
 fn elapsed_ms((boot, since_ms): (Digest, u64)) -> Option<u64> {
     let (current_boot, now_ms) = boot_time()?;
-    now_ms
-        .checked_sub(since_ms)
-        .filter(|_| current_boot == boot)
+    if current_boot != boot {
+        return None;
+    }
+    now_ms.checked_sub(since_ms)
 }
 
 impl FenceControl {
@@ -65,9 +65,8 @@ impl FenceControl {
     /// Returns whether the restart will have a fence at which clients wait.
     pub(crate) async fn prepare_listener(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
-        // Skip the early start if this database cannot be fenced. Also skip it if the database's data
-        // cannot be counted, because the fence exists to keep clients from changing the data between the
-        // counts before and after the restart.
+        // The fence protects the counts before and after the restart, so data that cannot be counted needs
+        // none.
         if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
             return Ok(false);
         }
@@ -147,24 +146,26 @@ impl FenceControl {
     /// would need a stop too. If the listener is missing while the database is down, `Standby` reports
     /// that outage as a possible loss.
     pub(crate) async fn before_stop(&self) {
-        let prepare = async {
-            let mut state = self.state_file.lock().await?;
-            if state.restart_coverage.is_some() {
-                self.hold(&mut state).await?;
-                await_outgoing_writes(&self.site, &state).await;
-                let mut record = self.standby.lock_record().await?;
-                record.restarted_by = self.site.link.active_plan().map(|plan| plan.id);
-                // `Standby` finds outages by regularly checking whether the database and the listener are
-                // running. Check once more now. Otherwise it might never see that a newly started
-                // listener was running before the stop.
-                record.observe().await;
-                record.save().await?;
-            }
-            Ok::<_, DataError>(())
-        };
-        if let Err(why) = prepare.await {
+        if let Err(why) = self.try_before_stop().await {
             tracing::warn!(%why, "cannot store replicated writes during the restart");
         }
+    }
+
+    async fn try_before_stop(&self) -> Result<(), DataError> {
+        let mut state = self.state_file.lock().await?;
+        if state.restart_coverage.is_none() {
+            return Ok(());
+        }
+        self.hold(&mut state).await?;
+        await_outgoing_writes(&self.site, &state).await;
+        let mut record = self.standby.lock_record().await?;
+        record.restarted_by = self.site.link.active_plan().map(|plan| plan.id);
+        // `Standby` finds outages by regularly checking whether the database and the listener are running.
+        // Check once more now. Otherwise it might never see that a newly started listener was running before
+        // the stop.
+        record.observe().await;
+        record.save().await?;
+        Ok(())
     }
 
     /// Releases the listener, and waits until it has replayed the stored writes and clients can
@@ -190,12 +191,7 @@ impl FenceControl {
         }
 
         let mut record = self.standby.lock_record().await?;
-        // If the database started only after the host stepped aside, the outcome says so, and the host
-        // then blames the firewall rules for the failure instead of the new binary. The exception is a
-        // restart that the host had already given up on: a database that recovers after that proves
-        // nothing about the rules.
-        let has_stepped_aside =
-            std::mem::take(&mut state.has_stepped_aside) && !self.has_given_up();
+        let has_stepped_aside = self.take_step_aside(state);
         // If the listener had to refuse waiting clients, report that instead of the length of their wait.
         if self.site.control().take_refusal() {
             record.note([Note::ClientsRefused]);
@@ -222,6 +218,14 @@ impl FenceControl {
             has_stepped_aside,
             ..DataOutcome::default()
         })
+    }
+
+    /// Clears `State::has_stepped_aside`, and returns whether the firewall rules, and not the new binary, are
+    /// to blame for the failed starts. They are if the database started only after the host removed them (see
+    /// `step_aside`). A database that recovers after the host has given up proves nothing about the rules.
+    fn take_step_aside(&self, state: &mut State) -> bool {
+        let has_started_without_rules = std::mem::take(&mut state.has_stepped_aside);
+        has_started_without_rules && !self.has_given_up()
     }
 
     /// Releases the listener and waits for its replay. If clients have waited at the fence, returns a

@@ -1,9 +1,8 @@
 //! Forecasts how long this node's restart and its rollback will take.
 //!
-//! The figures come from the last real restart and from the *rehearsal*, which times a restart by
-//! running the binaries on a copy of the data (a *trial*). The host reports them to the cluster, which
-//! estimates a plan's duration from them. The host also warns the operator if clients would wait too long
-//! for the restart.
+//! The figures come from the last real restart and from the rehearsal, which times a restart in a trial. The
+//! host reports them to the cluster, which estimates a plan's duration from them. The host also warns the
+//! operator if clients would wait too long for the restart.
 
 use std::time::Duration;
 
@@ -14,7 +13,8 @@ use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use serde::{Deserialize, Serialize};
 
-use crate::protection::rollback_forecast::RollbackForecast;
+use super::machine_load::MachineLoad;
+use super::rollback_forecast::RollbackForecast;
 use crate::protection::session::Session;
 
 /// The expected times of this node's restart and rollback. They are stored on disk, as part of `State`,
@@ -61,7 +61,7 @@ impl Forecasts {
     }
 
     /// Discards the last rehearsal's forecast, because a new rehearsal is starting.
-    pub(super) const fn forget_forecast(&mut self) {
+    pub(super) const fn forget_rehearsal(&mut self) {
         self.restart_ms = None;
     }
 
@@ -88,10 +88,8 @@ impl Forecasts {
 }
 
 impl Session<'_> {
-    /// Stores the forecasts from the rehearsal that has just run. A `Session` is one step of the data
-    /// checks, and its `observations` hold what that rehearsal measured. `findings` are the rehearsal's
-    /// notes, which include the old binary's restart time. Does nothing unless a trial has timed the
-    /// restart.
+    /// Stores the forecasts from the rehearsal that has just run. `findings` are its notes, which include the
+    /// old binary's restart time. Does nothing unless a trial has timed the restart.
     ///
     /// Returns a warning for the operator if clients will have to wait long for the restart. Also sets
     /// `observations.will_fail_requests`, which decides whether that warning pauses the plan.
@@ -111,14 +109,7 @@ impl Session<'_> {
         let load = &self.observations.load;
         tracing::info!(forecast_ms, ?live_count, ?times, ?load, "timed the restart");
 
-        // If the restart takes so long that waiting requests will fail, the plan pauses for the
-        // operator's review. Other load on the machine inflates the forecast, and must not cause a
-        // needless pause. So pause only if requests would still fail without the delay from that load.
-        // `undisturbed` subtracts the delay, or returns `None` if the load was too high, or not measured.
-        let without_delay = load.undisturbed(restart);
-        let warning = without_delay.and_then(|it| Finding::of_wait(it.as_millis() as u64));
-        self.observations.will_fail_requests =
-            matches!(warning, Some(Finding::RequestsWillFail { .. }));
+        self.observations.will_fail_requests = will_fail_requests(restart, load);
 
         let rehearsal = self.observations.rehearsal_time;
         self.update_forecasts(|it| {
@@ -129,7 +120,10 @@ impl Session<'_> {
             it.rollback.add_findings(findings, &times);
         })
         .await;
-        Finding::of_wait(forecast_ms).filter(|_| self.protector.fence.makes_clients_wait())
+        if !self.protector.fence.makes_clients_wait() {
+            return None;
+        }
+        Finding::of_wait(forecast_ms)
     }
 
     /// Records the real time of the restart that has just been verified.
@@ -150,6 +144,17 @@ impl Session<'_> {
             self.state.forecasts = earlier;
         }
     }
+}
+
+/// Whether waiting requests will fail during a restart of this length, even without the delay that other load
+/// on the machine has added to the forecast. Such load must not pause a plan, so the result is false if it
+/// was too high to correct for, or was not measured.
+fn will_fail_requests(restart: Duration, load: &MachineLoad) -> bool {
+    let Some(without_delay) = load.undisturbed(restart) else {
+        return false;
+    };
+    let warning = Finding::of_wait(without_delay.as_millis() as u64);
+    matches!(warning, Some(Finding::RequestsWillFail { .. }))
 }
 
 /// Returns the time from the first to the last of the health probes that the restarted database must

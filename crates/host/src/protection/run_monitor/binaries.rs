@@ -27,11 +27,13 @@ impl ProbedBinaries {
     /// Stores the binaries that a probe has found, or clears them if the database is not healthy. If no
     /// binary is installed, the running one counts as installed.
     pub(crate) fn record(&self, database: &Database) {
-        let running = database.digest.filter(|_| database.healthy);
-        *self.last.locked() = running.map(|running| Binaries {
-            running,
-            installed: database.installed.unwrap_or(running),
-        });
+        *self.last.locked() = match database.digest {
+            Some(running) if database.healthy => Some(Binaries {
+                running,
+                installed: database.installed.unwrap_or(running),
+            }),
+            _ => None,
+        };
     }
 
     pub(super) fn get(&self) -> Option<Binaries> {

@@ -21,7 +21,7 @@ impl Pace {
 
     /// Returns when the step is due, if that is in the future.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.not_before.filter(|_| !self.is_due())
+        if self.is_due() { None } else { self.not_before }
     }
 
     /// Delays the step by `pause` from now, and resets the backoff.

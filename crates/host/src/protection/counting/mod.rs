@@ -1,32 +1,26 @@
-//! Counts the records of the running database. The data checks compare such counts from before and
-//! after a restart.
-//!
-//! A count yields a `Reading`. For each *model* (a kind of data, such as `sql` or `users`), it has the
-//! number of records in each *item* (a table or collection). For Aegis, a count combines the API's
-//! responses with a *survey*, which is the root helper's examination of the data files.
+//! Counts the records of the running database, which yields a `Reading`. For Aegis, a count combines the
+//! API's responses with a *survey*, which is the root helper's examination of the data files.
 //!
 //! A count that is too low would be reported as a loss. This module therefore retries while the database
 //! stalls, rejects the count of an unhealthy database, and marks the items that clients are changing.
-//!
-//! A `Session` is one step of the data checks. It holds the lock on their stored state, `self.state`, whose
-//! `records` field describes the restart in progress and the earlier readings.
 
+mod administrator;
 mod graph_cache;
 mod unprotected;
 
 use std::time::Duration;
 
-use aegis_updates_host_database::aegis::{Context, KnownItems, Server, Survey, USERS};
-use aegis_updates_host_os::{Launch, ProcessIdentity, step_span, unix_ms};
+use aegis_updates_host_database::aegis::{Context, KnownItems, Server, Survey};
+use aegis_updates_host_os::{ProcessIdentity, step_span, unix_ms};
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::reading::{Count, Reading};
+use aegis_updates_model::data::reading::Reading;
 use aegis_updates_node::data::host::Sampling;
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub(super) use self::graph_cache::GraphCount;
+pub(super) use self::graph_cache::GraphCache;
+use super::runs::run_of;
 use super::session::Session;
 use super::silence::STALL_MAX;
-use crate::helper::file_jobs::FileJob;
 
 /// The time between the two counts of a database that clients can reach.
 const SAMPLING_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,9 +61,9 @@ impl Session<'_> {
     /// Counts as often as `sampling` asks for. Fails unless the database is healthy afterwards.
     async fn count_live(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let mut reading = match sampling {
-            // A background check sets `is_impatient`, and gets only one attempt. If the database hangs,
+            // A background check gets only one attempt. If the database hangs,
             // retries would keep the lock on the stored state, and so delay the database's rollback.
-            Sampling::Once if self.is_impatient => {
+            Sampling::Once if self.is_background => {
                 self.require_health().await?;
                 let (reading, _) = self.count_once().await?;
                 reading
@@ -84,7 +78,7 @@ impl Session<'_> {
         Ok(reading)
     }
 
-    /// Counts once if firewall rules (the fence) shut all clients out. Otherwise counts twice, to see which
+    /// Counts once if a fence shuts all clients out. Otherwise counts twice, to see which
     /// items the clients are changing.
     async fn count_settled(&self) -> Result<Reading, DataError> {
         let control = self.site.control();
@@ -94,10 +88,14 @@ impl Session<'_> {
         let has_running_request = control.has_running_request();
         let mut reading = match control.fence() {
             Some(_) => self.count_with_retries().await?.0,
-            None => self.count_repeatedly(|_| true).await?,
+            None => self.count_twice().await?,
         };
         reading.has_running_request = has_running_request;
         Ok(reading)
+    }
+
+    async fn count_twice(&self) -> Result<Reading, DataError> {
+        self.count_repeatedly(|_| true).await
     }
 
     /// Counts until the database has completed its next periodic save, or until that is overdue.
@@ -143,9 +141,7 @@ impl Session<'_> {
                 counted = self.count_once() => counted,
             };
             let retry_for = match &counted {
-                // `refused` lists the models that the database declined to count. It is empty, so the
-                // reading is complete.
-                Ok((reading, _)) if reading.refused().next().is_none() => return counted,
+                Ok((reading, _)) if is_complete(reading) => return counted,
                 Err(DataError::NoResponse { .. }) if self.running_process().is_some() => {
                     STALL_TIMEOUT
                 }
@@ -163,7 +159,7 @@ impl Session<'_> {
     /// Makes one attempt to count. It reuses the last count of the `graph` model if that model cannot
     /// have changed since.
     async fn count_once(&self) -> Result<(Reading, Survey), DataError> {
-        let graph_cache = &self.protector.graph_count;
+        let graph_cache = &self.protector.graph_cache;
         let graph_version = self.graph_version();
         let restart = self.state.records.restart();
         let context = Context {
@@ -203,50 +199,6 @@ impl Session<'_> {
         }
     }
 
-    /// Subtracts the administrator from the user count of a database without a data directory. A restart of
-    /// such a database loses its users. If `AEGIS_ADMIN_USERNAME` is set, however, Aegis creates that
-    /// account again at each start, so it must not be reported as a loss.
-    fn omit_recreated_administrator(&self, reading: &mut Reading) {
-        let launch = self.state.last_launch();
-        if self.state.location().is_none()
-            && launch.is_some_and(|it| it.environment.contains_key("AEGIS_ADMIN_USERNAME"))
-            && let Some(Count::Exact(users)) = reading.models.get_mut("users")
-        {
-            users.values_mut().for_each(|it| *it = it.saturating_sub(1));
-        }
-    }
-
-    /// Stores the administrator's login, if the database had no users before this restart and now starts
-    /// with an administrator in its environment. Aegis requires a login once it has a user, so the daemon
-    /// could not count the records otherwise.
-    pub(super) async fn adopt_first_administrator(&self) {
-        let records = &self.state.records;
-        let needed_no_login = records
-            .restart()
-            .is_some_and(|it| !it.origin().refused_login);
-        let had_no_users = records
-            .last_reading()
-            .is_some_and(|it| !it.has_records(USERS.name));
-        if needed_no_login
-            && had_no_users
-            && let Ok(aegis) = self.site.adapter.as_aegis()
-            && let Ok(Some(process)) = self.site.process.find_process().await
-            && let Some(launch) = Launch::from_pid(process.pid)
-            && let Err(error) = aegis.keep_administrator(&launch.environment).await
-        {
-            tracing::warn!(%error, "cannot store the login of the first administrator");
-        }
-    }
-
-    /// Has the root helper examine the data files. Returns `None` if there is no known data directory,
-    /// or if the adapter does not understand this database's files.
-    pub(super) async fn survey(&self) -> Result<Option<Survey>, DataError> {
-        match self.state.location() {
-            Some(_) if self.site.adapter.surveys_files() => self.file_job(FileJob::Survey).await,
-            _ => Ok(None),
-        }
-    }
-
     /// Returns the tables and metrics that earlier readings had. Aegis's API does not list all of
     /// them, so a count has to ask for them by name.
     pub(super) fn known_items(&self) -> KnownItems {
@@ -268,12 +220,18 @@ impl Session<'_> {
     }
 
     /// Returns when the database's process started.
-    pub(super) fn started_unix_ms(&self) -> Option<u64> {
-        Some(super::runs::run_of(self.state.running()?)?.started_unix_ms)
+    fn started_unix_ms(&self) -> Option<u64> {
+        let run = run_of(self.state.running()?)?;
+        Some(run.started_unix_ms)
     }
 
     /// Returns the database's process as this session last observed it, unless it has exited since.
     fn running_process(&self) -> Option<ProcessIdentity> {
         self.state.running().filter(|it| it.is_running())
     }
+}
+
+/// Whether the database has counted every model that it was asked for.
+fn is_complete(reading: &Reading) -> bool {
+    reading.refused().next().is_none()
 }

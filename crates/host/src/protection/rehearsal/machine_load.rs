@@ -39,9 +39,10 @@ impl MachineLoad {
             sleep(SAMPLE_INTERVAL).await;
             let (idle_ms, has_other_trial) =
                 run_blocking(|| (read_idle_ms(), has_other_trial())).await;
-            let idle = idle_ms
-                .zip(earlier_idle_ms)
-                .map(|(now, then)| Duration::from_millis(now.saturating_sub(then)));
+            let idle = match (earlier_idle_ms, idle_ms) {
+                (Some(then), Some(now)) => Some(Duration::from_millis(now.saturating_sub(then))),
+                _ => None,
+            };
             self.add(began.elapsed(), idle, has_other_trial);
             began = Instant::now();
             earlier_idle_ms = idle_ms;
@@ -64,8 +65,10 @@ impl MachineLoad {
     /// time. The forecast extrapolates from short measurements, and so multiplies any delay in them.
     /// Subtracting a large delay only once would leave the forecast too high.
     pub(super) fn undisturbed(&self, measured: Duration) -> Option<Duration> {
-        let is_alone = self.contended <= self.sampled / CONTENDED_DIVISOR;
-        (is_alone && !self.sampled.is_zero()).then(|| measured.saturating_sub(self.contended))
+        if self.sampled.is_zero() || self.contended > self.sampled / CONTENDED_DIVISOR {
+            return None;
+        }
+        Some(measured.saturating_sub(self.contended))
     }
 }
 

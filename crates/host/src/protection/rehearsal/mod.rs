@@ -1,16 +1,12 @@
 //! Runs a rehearsal, and collects what the host can observe during it.
 //!
-//! A *rehearsal* tries a plan's restart on a copy of the data while the node still serves. It
-//! consists of counts of the live database and of *trials*, which run binaries on the copy. The
-//! *target* is the binary that the plan will start.
-//!
-//! The `node` crate's `procedure::rehearse` judges the data. This module adds whether the target accepts
-//! the daemon's login, and a *forecast* of how long the restart will take.
-//!
-//! Records are counted by *model*, a kind of data. One model is the *vault*, which holds Aegis's secrets. A
-//! `Session` runs the counts and trials for one step of the data checks, such as the rehearsal.
+//! The `node` crate's `procedure::rehearse` counts the live database, runs the trials and judges the data.
+//! This module adds whether the target accepts the daemon's login, and the measurements from which `forecast`
+//! estimates how long the restart will take.
 
 mod forecast;
+mod machine_load;
+mod rollback_forecast;
 mod vault_size;
 
 use std::sync::Mutex;
@@ -27,7 +23,7 @@ use aegis_updates_node::data::procedure::{self, Prepared};
 use tokio::time::Instant;
 
 pub(crate) use self::forecast::Forecasts;
-use super::machine_load::MachineLoad;
+use self::machine_load::MachineLoad;
 use super::session::Session;
 use crate::helper::timing::Timing;
 
@@ -36,7 +32,7 @@ use crate::helper::timing::Timing;
 pub struct LastRehearsal {
     result: Mutex<Option<String>>,
     /// When the restart that follows the rehearsal began, so that its real time can be measured.
-    pub(super) restart_began: Mutex<Option<Instant>>,
+    restart_began: Mutex<Option<Instant>>,
 }
 
 impl LastRehearsal {
@@ -44,6 +40,11 @@ impl LastRehearsal {
     /// no rehearsal, or if the last one rehearsed a rollback.
     pub(crate) fn result(&self) -> Option<String> {
         self.result.locked().clone()
+    }
+
+    /// Starts the clock that `Session::record_restart_time` reads.
+    pub(super) fn begin_restart(&self) {
+        *self.restart_began.locked() = Some(Instant::now());
     }
 
     fn set_result(&self, task: &DataTask, verdict: &str) {
@@ -111,7 +112,7 @@ impl Session<'_> {
         let last = &self.protector.last_rehearsal;
         // The result and the forecast of an earlier rehearsal do not apply to this one.
         last.set_result(task, "not run");
-        self.update_forecasts(Forecasts::forget_forecast).await;
+        self.update_forecasts(Forecasts::forget_rehearsal).await;
 
         let began = Instant::now();
         let mut load = MachineLoad::default();
@@ -126,9 +127,8 @@ impl Session<'_> {
         });
         self.observations.rehearsal_time = began.elapsed();
 
-        // `survivors` is used here only to learn whether the rehearsal has run the target: it returns
-        // `None` otherwise. A rehearsal that was skipped also returns `Ok`, and must not be shown as
-        // "passed".
+        // A skipped rehearsal also returns `Ok`, and must not be shown as "passed". `survivors`, the models
+        // that the target kept in a trial, is `None` in that case.
         let has_target_run = self.state.records.survivors(task.target).is_some();
         match &result {
             Ok(_) if has_target_run => last.set_result(task, "passed"),
@@ -158,35 +158,30 @@ impl Session<'_> {
     }
 
     /// Refuses an update if the target has refused the daemon's login in a trial, and the update needs that
-    /// login to import the secrets. `findings` are the rehearsal's notes for the operator, in which
-    /// `WillCarry` gives the number of secrets to import.
-    ///
-    /// Aegis forgets its secrets at a restart, so the host exports them before the stop and imports them
-    /// after the start. Without a login, the import would fail.
+    /// login to import the secrets, which Aegis forgets at a restart.
     fn check_trial_login(&self, task: &DataTask, findings: &[Finding]) -> Result<(), Objection> {
         if task.is_rollback || !self.observations.refuses_login {
             return Ok(());
         }
-        let records = &self.state.records;
-        let secrets_to_carry = findings.iter().find_map(|finding| match finding {
-            Finding::WillCarry(export) => Some(export.secrets),
-            _ => None,
-        });
-        // No import is needed if the target still had the secrets after its start in the trial (the vault
-        // is among the `survivors`), or if the operator has accepted the loss of the secrets.
-        let target_keeps_vault = records
-            .survivors(task.target)
-            .is_some_and(|kept_models| kept_models.contains(VAULT_MODEL));
-        let needs_import = secrets_to_carry.is_some_and(|count| count > 0)
-            && !target_keeps_vault
-            && !task.policy.accepts(VAULT_MODEL);
         // Aegis requires a login only if it has users.
-        let has_users = records
-            .last_reading()
-            .is_some_and(|reading| reading.has_records(USERS.name));
-        if needs_import && has_users {
+        let last_reading = self.state.records.last_reading();
+        let has_users = last_reading.is_some_and(|it| it.has_records(USERS.name));
+        if has_users && self.needs_import(task, findings) {
             return Err(Objection::RefusesLogin);
         }
         Ok(())
+    }
+
+    /// Whether the restart would lose secrets without an import, and the operator has not accepted that.
+    /// `findings` are the rehearsal's.
+    fn needs_import(&self, task: &DataTask, findings: &[Finding]) -> bool {
+        let export = findings.iter().find_map(|finding| match finding {
+            Finding::WillCarry(export) => Some(export),
+            _ => None,
+        });
+        let has_secrets = export.is_some_and(|it| it.secrets > 0);
+        let kept_models = self.state.records.survivors(task.target);
+        let target_keeps_vault = kept_models.is_some_and(|it| it.contains(VAULT_MODEL));
+        has_secrets && !target_keeps_vault && !task.policy.accepts(VAULT_MODEL)
     }
 }

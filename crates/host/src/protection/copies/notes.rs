@@ -1,33 +1,26 @@
-//! Writes the *notes* that a plan shows the operator about copies of the data directory: where a copy is,
-//! when it expires, and which files a restore has deleted. Also checks that a rollback's copy can be
-//! trusted. The methods belong to `Session`, which runs one step of the data checks.
-//!
-//! The host makes a *copy* while the database is stopped for a restart, so that a rollback can
-//! restore the files. The *store* is the directory that holds a node's copies. Only the root
-//! helper, a privileged child process, is certain to have access to it.
+//! Writes the notes that a plan shows the operator about copies of the data directory: where a copy is,
+//! when it expires, and which files a restore has deleted. The *store* is the directory that holds a node's
+//! copies.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::{CopyStore, StoreNote, store_paths};
+use aegis_updates_host_database::{StoreNote, store_paths};
 use aegis_updates_host_os::{files, run_blocking};
-use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
-use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_node::data::host::DataHost as _;
-use aegis_updates_node::data::procedure::whole_copy_of;
 
-use super::session::Session;
 use crate::helper::file_jobs::{FileJob, REMOVED_FILE};
+use crate::protection::session::Session;
 
 /// The space for file names in one note. The cluster state would truncate a longer note.
 const NAMES_BYTES_MAX: usize = 280;
 
 /// The paths that a restore has deleted from the data directory, because its copy did not have
 /// them.
-pub(super) struct Removed(Vec<PathBuf>);
+pub(in crate::protection) struct Removed(Vec<PathBuf>);
 
 impl fmt::Display for Removed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,12 +51,12 @@ fn store_pattern(store: &Path) -> String {
 impl Session<'_> {
     /// Returns the warnings about the store, for example that it is inside the data directory. Returns an
     /// empty list if the root helper fails.
-    pub(super) async fn store_notes(&self) -> Vec<StoreNote> {
+    pub(in crate::protection) async fn store_notes(&self) -> Vec<StoreNote> {
         self.file_job(FileJob::Notes).await.unwrap_or_default()
     }
 
     /// Returns a note of where a copy is and when it expires, or `None` if the copy is not found.
-    pub(super) async fn describe_copy(&mut self, id: CopyId) -> Option<NodeFinding> {
+    pub(in crate::protection) async fn describe_copy(&mut self, id: CopyId) -> Option<NodeFinding> {
         let copies = self.copies().await.ok()?;
         let copy = copies.iter().find(|copy| copy.id == id)?;
         let expires = !self.state.records.is_held(copy);
@@ -75,9 +68,10 @@ impl Session<'_> {
             Some(store) => format!("in {}", store.display()),
             None => "on the data's file system".to_owned(),
         };
-        let expiry = match expires {
-            true => "expires 7 days after the plan ends",
-            false => "does not expire while a rollback or a repair may need it",
+        let expiry = if expires {
+            "expires 7 days after the plan ends"
+        } else {
+            "does not expire while a rollback or a repair may need it"
         };
         let kind = FindingKind::Copied {
             location: store.as_deref().map(store_pattern),
@@ -89,44 +83,20 @@ impl Session<'_> {
 
     /// Returns the paths that restores have deleted since the last call, and logs them. The root
     /// helper lists them in a file, which this call consumes.
-    pub(super) async fn take_removed(&self) -> Option<Removed> {
+    pub(in crate::protection) async fn take_removed(&self) -> Option<Removed> {
         let path = self.site.helper.directory.join(REMOVED_FILE);
         run_blocking(move || {
             let text = files::read_text(&path).ok()?;
             let all = BTreeSet::from_iter(text.lines().map(Path::new));
             tracing::info!(files = ?all, "a restore removed files that its copy lacks");
             let _ = files::remove_durably(&path);
+            if all.is_empty() {
+                return None;
+            }
             // Name a deleted directory, but not the paths inside it.
             let topmost = all.iter().filter(|it| !all.contains(files::parent(it)));
-            (!all.is_empty()).then(|| Removed(topmost.map(PathBuf::from).collect()))
+            Some(Removed(topmost.map(PathBuf::from).collect()))
         })
         .await
-    }
-
-    /// Fails if a rollback to the binary `target` has a `--back-up-data` copy (a *whole copy*) only in a
-    /// store that another user can write to.
-    ///
-    /// If a database's records cannot be counted, only the whole copy protects its data in a rollback.
-    /// The host ignores the copies in such a store, because that user could have changed them. Without
-    /// this check, the rollback would conclude that there is no copy, and would start the old binary on
-    /// the new binary's files. With no record counts, nobody would notice a resulting loss.
-    pub(super) async fn check_whole_copy_is_usable(
-        &mut self,
-        target: Digest,
-    ) -> Result<(), DataError> {
-        let Some(location) = self.state.location() else {
-            return Ok(());
-        };
-        let find_untrusted_copy = move || {
-            let store = CopyStore::open(&location.path).ok()?;
-            store.exposed_copy_of(target)
-        };
-        let Some(warning) = run_blocking(find_untrusted_copy).await else {
-            return Ok(());
-        };
-        match whole_copy_of(self, target).await? {
-            Some(_trusted_copy) => Ok(()),
-            None => Err(DataError::unavailable(warning.to_string())),
-        }
     }
 }
