@@ -18,7 +18,7 @@ use aegis_updates_model::fleet::observation::Observation;
 use aegis_updates_model::plans::spec::Binary;
 use serde::{Deserialize, Serialize};
 
-use super::data_checks::DataEffect;
+use super::data_effect::DataEffect;
 
 /// An instruction to the driver. The driver must perform a list of actions in order.
 #[derive(Debug, Clone, PartialEq, Eq)]

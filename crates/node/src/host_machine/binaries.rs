@@ -1,14 +1,9 @@
 //! Tracks the database binaries on this host: which one is about to be installed, which one is known to
 //! work, and which ones may be started or must be kept. A binary is identified by its digest.
 //!
-//! - The *work* is the host's current update or rollback, and its *target* is the binary that it
-//!   installs.
-//! - *Recovery* is what the host does outside a plan for an unhealthy database: it restarts the
-//!   database, or returns to the last good binary.
-//! - An *irreversible* update migrates the data, so that the previous binary must never run on it
-//!   again.
-//! - `Ledger::expected` holds the running binary (`digest`) and the installed one, as the host last
-//!   recorded them.
+//! *Recovery* is what the host does outside a plan for an unhealthy database: it restarts the database, or
+//! returns to the last good binary. An *irreversible* update migrates the data, so that the previous binary
+//! must never run on it again.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +46,12 @@ pub struct Binaries {
     pub accepted: Option<Digest>,
 }
 
+impl Binaries {
+    pub(super) fn last_good_digest(&self) -> Option<Digest> {
+        self.last_good.as_ref().map(|binary| binary.digest)
+    }
+}
+
 impl Ledger {
     /// Returns the binaries that the host may start without the leader's permit, if they are installed.
     ///
@@ -65,7 +66,7 @@ impl Ledger {
         {
             let target = self.work.as_ref().and_then(Work::target_digest);
             let installed = self.expected.installed;
-            let installed_by_host = installed.filter(|_| installed != self.binaries.external);
+            let installed_by_host = installed.filter(|it| Some(*it) != self.binaries.external);
             let chosen = [target, installed_by_host, self.binaries.accepted];
             known.retain(|it| *it != last_run && chosen.contains(&Some(*it)));
             known.insert(0, last_run);
@@ -89,7 +90,7 @@ impl Ledger {
             _ => None,
         });
         let candidates = [
-            self.binaries.last_good.as_ref().map(|it| it.digest),
+            self.binaries.last_good_digest(),
             work.and_then(Work::target_digest),
             rollback_target,
             work.and_then(|work| work.restart.working_binary),
@@ -187,9 +188,8 @@ pub(super) fn record_irreversible_install(context: &mut StepContext, installed: 
     }) = context.work().map(|work| &work.intent.goal)
     {
         let candidates = [target.clone(), rollback_target.clone()];
-        let binary = candidates
-            .into_iter()
-            .find(|binary| binary.digest == installed);
-        context.ledger.binaries.last_good = binary.or(context.ledger.binaries.last_good.take());
+        if let Some(binary) = candidates.into_iter().find(|it| it.digest == installed) {
+            context.ledger.binaries.last_good = Some(binary);
+        }
     }
 }

@@ -1,25 +1,24 @@
-//! The main loop of the host state machine, which decides each step of a node's update. One call of
-//! `advance` handles an input, drives the work as far as possible, and sends reports.
+//! The main loop of the host state machine. One call of `advance` handles an input, drives the work as far as
+//! possible, and sends reports.
 //!
-//! The *work* is the host's progress on its intent, the desired state that the leader has set for the node.
 //! The work passes through *steps*, such as draining or swapping the binary, which are functions in the
-//! sibling modules. Each step has *parts*. A part usually starts one *effect*, an operation on the host
-//! such as a stop, which is *in flight* until its result arrives as an input. `StepContext` gives the steps
-//! the durable state (`ledger`), the volatile state (`memory`) and the few operations that they share.
+//! sibling modules. Each step has *parts*. A part usually starts one effect, which is *in flight* until its
+//! result arrives as an input. `StepContext` gives the steps their state, and the operations that they share.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::now::Now;
 use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::progress::Step;
 
 use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
-use super::part::{Progress, SwapPart};
+use super::part::{Part, Progress, SwapPart};
 use super::{
-    data_checks, data_loss, drain, effect_results, exit_rollback, isolation, permits, probes,
-    reports, restore, revert, statements, work,
+    cleanup, data_checks, data_loss, effect_results, exit_rollback, export, intents, isolation,
+    permits, probes, reports, restore, state_reports, statements, work,
 };
 
 /// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
@@ -56,7 +55,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     context.handle_input(input);
     if context.memory.started_ms.is_some() {
         // Nothing runs until `Input::Restarted` has set `started_ms`. Inputs before it are only recorded.
-        permits::accept_new_generation(&mut context);
+        intents::accept_new_generation(&mut context);
         for _ in 0..TRANSITIONS_MAX {
             if context.drive() == Flow::Wait {
                 break;
@@ -64,7 +63,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
         }
         data_loss::track_client_writes(&mut context);
         statements::track(&mut context);
-        reports::report_changes(&mut context);
+        state_reports::report_changes(&mut context);
         reports::send_reports(&mut context);
     }
     let mut actions = context.actions;
@@ -119,7 +118,7 @@ impl StepContext<'_> {
         match input {
             Input::Restarted => self.handle_daemon_start(),
             Input::Tick => {}
-            Input::AppliedState(applied) => permits::handle_applied_state(self, applied),
+            Input::AppliedState(applied) => intents::handle_applied_state(self, applied),
             Input::HealthProbe(probe) => probes::handle_probe(self, probe),
             Input::EffectDone(done) => self.handle_effect_done(done),
             Input::PermitRefused { permit, reason } => {
@@ -129,7 +128,7 @@ impl StepContext<'_> {
             Input::Repaired { detail } => {
                 reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
             }
-            Input::DataLost(lost) => drain::report_unless_accepted(self, lost),
+            Input::DataLost(lost) => export::report_loss(self, lost),
             Input::CrashChecked(outcome) => data_checks::report_outcome(self, outcome),
             Input::Balancers(acknowledgement) => {
                 self.memory.balancers.acknowledgement = acknowledgement
@@ -200,7 +199,7 @@ impl StepContext<'_> {
         match in_flight.owner {
             EffectOwner::Work => work::handle_work_result(self, &in_flight.effect, done.result),
             EffectOwner::Cleanup => {
-                revert::handle_cleanup_result(self, &in_flight.effect, &done.result)
+                cleanup::handle_cleanup_result(self, &in_flight.effect, &done.result)
             }
             EffectOwner::IsolatedRecovery => {
                 restore::handle_recovery_result(self, &in_flight.effect, &done.result)
@@ -213,7 +212,7 @@ impl StepContext<'_> {
     /// has replaced the work, the work's running effect may be cancelled.
     fn drive(&mut self) -> Flow {
         if self.ledger.in_flight.is_some() {
-            permits::cancel_if_superseded(self);
+            intents::cancel_if_superseded(self);
             return Flow::Wait;
         }
         if self.memory.probe.is_none() {
@@ -271,6 +270,12 @@ impl StepContext<'_> {
         self.ledger.work.as_ref()
     }
 
+    /// Returns the current work's timeouts, or the defaults if there is no work.
+    pub(crate) fn deadlines(&self) -> Deadlines {
+        let deadlines = self.work().map(|work| work.intent.deadlines.clone());
+        deadlines.unwrap_or_default()
+    }
+
     pub(crate) const fn elapsed(&self, since_ms: u64) -> u64 {
         self.now.ms.saturating_sub(since_ms)
     }
@@ -287,6 +292,12 @@ impl StepContext<'_> {
         self.update_work(|work| {
             work.progress = Progress::at(work.progress.part.following());
         });
+        Flow::Continue
+    }
+
+    /// Moves to `part` of the current step. Unlike `next_part`, this keeps the count of failed attempts.
+    pub(crate) fn skip_to(&mut self, part: impl Into<Part>) -> Flow {
+        self.update_work(|work| work.progress.part = part.into());
         Flow::Continue
     }
 

@@ -12,26 +12,21 @@
 //! afterwards. `Compare` checks the record counts against those from before the stop. From `Protect`
 //! on, the node is *unverified*, and no path returns it to rotation before a `Compare` has passed.
 //!
-//! `data::procedure` implements the effects. The `Work` is the host's progress on its current intent, and
-//! the *target* is the binary that it starts. If the intent has no data policy (the plan's options for the
-//! data checks), the effects are all skipped.
+//! The module `data_effect` describes the effects. If the intent has no data policy (the plan's options for
+//! the data checks), they are all skipped.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::data::reasons::{Finding, Objection};
-use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
-use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
-use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::version::is_below;
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
+use super::data_effect::{DataEffect, DataOutcome, Protection};
 use super::input::{EffectOutput, Failure, FailureKind};
 use super::ledger::Work;
 use super::{exits, failure, fence, reports};
@@ -56,153 +51,6 @@ pub struct DataVerification {
     pub missing_data: Option<String>,
 }
 
-/// An effect that belongs to the data checks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DataEffect {
-    /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
-    Rehearse(DataTask),
-    /// Shuts clients out, counts the data and decides what to restore. Fails if data would be lost.
-    Protect(DataTask),
-    /// Counts the data again. A `Permanent` failure means that data is missing.
-    Compare,
-    /// Delivers the stored writes, and lets clients and peers reach the database again. It has two more
-    /// duties:
-    ///
-    /// - It tells the data checks that the ledger has recorded the losses that `Compare` reported, so that
-    ///   they stop reporting those losses.
-    /// - It waits for the commands that the process manager runs after a start, such as systemd's
-    ///   `ExecStartPost=`. A `Permanent` failure means that one of those commands failed.
-    Replay,
-}
-
-/// The output of a successful data effect.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DataOutcome {
-    /// The protections that are now in effect. Two effects set this: `Protect`, and the effect that exports
-    /// the database's secrets before a reboot.
-    pub protection: Protection,
-    /// Findings for the operator.
-    pub notes: Vec<NodeFinding>,
-    /// Replicated writes were dropped, so the plan must pause.
-    pub pause: bool,
-    pub lost: Vec<LostData>,
-    /// What the operator should expect of the node next. Only the export before a reboot sets this.
-    pub outlook: Option<Outlook>,
-    /// The host has *stepped aside*: in a rollback, the database failed to start while firewall rules shut
-    /// clients out, so the host removed the rules and started it again. Only `Replay` sets this.
-    pub has_stepped_aside: bool,
-    /// A database process has exited, and nothing confirms that it saved its data first.
-    pub has_unsaved_exit: bool,
-}
-
-impl DataOutcome {
-    /// Converts the findings of a rehearsal, and marks those that an operator should review as a risk.
-    /// The cluster decides whether the plan pauses for them.
-    ///
-    /// The finding `RequestsWillFail` predicts that the restart will take longer than clients can wait.
-    /// Other load on the machine inflates that prediction, so the finding counts as a risk only if
-    /// `will_fail_requests` is set, which means that the prediction holds without that load.
-    pub fn from_rehearsal(findings: &[Finding], will_fail_requests: bool) -> Self {
-        // `ValuesNotCompared` means that the old binary failed in the rehearsal, on its own data.
-        let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
-        let mut outcome = Self::from_findings(findings);
-        for (finding, note) in findings.iter().zip(&mut outcome.notes) {
-            let risk = match finding {
-                // An empty list means that the old binary did not start on the files that the new release
-                // left. If the old binary also fails on its own data, the new release is not to blame.
-                Finding::RollbackWouldLose(losses) if losses.is_empty() && is_old_broken => {
-                    continue;
-                }
-                Finding::RollbackWouldLose(_) => Risk::RollbackLoss,
-                Finding::RequestsWillFail { .. } if will_fail_requests => Risk::RequestsWillFail,
-                _ => continue,
-            };
-            note.kind = FindingKind::NeedsReview { risk };
-        }
-        outcome
-    }
-
-    pub fn from_findings(findings: &[Finding]) -> Self {
-        let lost = findings.iter().filter_map(|finding| match finding {
-            Finding::Lost(lost) => Some(lost.clone()),
-            _ => None,
-        });
-        Self {
-            notes: findings.iter().map(NodeFinding::from).collect(),
-            lost: lost.collect(),
-            has_unsaved_exit: findings.contains(&Finding::UnsavedExit),
-            ..Self::default()
-        }
-    }
-}
-
-impl From<Objection> for Failure {
-    fn from(objection: Objection) -> Self {
-        let kind = match &objection {
-            Objection::NotRehearsed(why)
-            | Objection::Failed(why)
-            | Objection::ConversionNotRehearsed { why, .. }
-            | Objection::NotConverted { why, .. }
-                if why.is_disk_full() =>
-            {
-                FailureKind::DiskFull
-            }
-            Objection::NotRehearsed(why)
-            | Objection::Failed(why)
-            | Objection::ConversionNotRehearsed { why, .. }
-            | Objection::WouldMissWrites { why, .. }
-                if why.may_pass() =>
-            {
-                FailureKind::Transient
-            }
-            Objection::NotVerified(_) | Objection::NotConverted { .. } => FailureKind::Transient,
-            _ => FailureKind::Permanent,
-        };
-        Self {
-            // Only missing data is evidence against the release. Any other failure is the host's own.
-            is_own: !matches!(objection, Objection::Missing(_)),
-            is_refusal: matches!(objection, Objection::WouldLose { .. }),
-            ends_with_process: matches!(
-                objection,
-                Objection::WouldLose {
-                    is_only_in_memory: true,
-                    ..
-                }
-            ),
-            required_options: objection.required_options().map(Box::new),
-            ..Self::new(kind, objection.to_string())
-        }
-    }
-}
-
-/// Which protections are in effect for one restart.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Protection {
-    /// The comparison is still due.
-    #[serde(rename = "compares")]
-    pub comparison_due: bool,
-    /// The database must stay down while its data is copied or restored.
-    pub stays_down: bool,
-    /// Clients are shut out or replicated writes are stored, until a `Replay`.
-    pub holds_writes: bool,
-    /// This restart is a rollback that starts the last verified binary on the files that it wrote itself.
-    /// If that start fails, neither the binary nor the data can be the cause, so the host may try again
-    /// without the firewall rules that shut clients out.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub may_step_aside: bool,
-}
-
-impl DataEffect {
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Rehearse(_) => "rehearse",
-            Self::Protect(_) => "protect_data",
-            Self::Compare => "compare_data",
-            Self::Replay => "replay_writes",
-        }
-    }
-}
-
 /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
 pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let task = data_task(context, work)?;
@@ -223,7 +71,10 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
 /// Runs `Protect`, the last action before the binary is replaced. Returns `None` if it is done or not
 /// needed.
 pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let task = data_task(context, work).filter(|_| work.restart.protection.is_none())?;
+    if work.restart.protection.is_some() {
+        return None;
+    }
+    let task = data_task(context, work)?;
     let effect = begin_protection(context, task);
     Some(context.run_for_work(effect))
 }
@@ -255,17 +106,17 @@ pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option
     let could_serve = is_healthy && context.ledger.data.missing_data.is_none();
     let has_attempts = work.progress.failed_attempts < ATTEMPTS_MAX;
     let has_time = context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
-    (has_attempts || (has_time && !could_serve)).then(|| context.retry_after(RETRY_PAUSE))
+    if has_attempts || (has_time && !could_serve) {
+        return Some(context.retry_after(RETRY_PAUSE));
+    }
+    None
 }
 
 /// Called before the host starts the database outside a plan. If the latest work has data checks, takes the
 /// node out of rotation until a `Compare` has passed. Otherwise does nothing.
 pub(super) fn expect_unplanned_start(context: &mut StepContext) {
-    if context
-        .work()
-        .and_then(|work| data_task(context, work))
-        .is_some()
-    {
+    let task = context.work().and_then(|work| data_task(context, work));
+    if task.is_some() {
         context.set_ready(false);
         context.ledger.data.is_unverified = true;
     }
@@ -283,11 +134,20 @@ pub(super) fn is_comparison_due(context: &StepContext) -> bool {
 /// Returns `None` when clients may return.
 pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let effect = due_effect(context)?;
-    let Some(failure) = &work.progress.failure else {
-        return Some(context.run_for_work(Effect::Data(effect)));
-    };
-    let deadlines = &work.intent.deadlines;
-    let is_comparison = effect == DataEffect::Compare;
+    Some(match &work.progress.failure {
+        Some(failure) => retry_or_fail(context, work, &effect, failure),
+        None => context.run_for_work(Effect::Data(effect)),
+    })
+}
+
+/// Handles the failure of a `Compare` or a `Replay` during `Verifying`.
+fn retry_or_fail(
+    context: &mut StepContext,
+    work: &Work,
+    effect: &DataEffect,
+    failure: &Failure,
+) -> Flow {
+    let is_comparison = *effect == DataEffect::Compare;
     if failure.kind == FailureKind::Permanent {
         // Data is missing, or one of the start's own commands has failed.
         let class = if is_comparison {
@@ -295,27 +155,21 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
         } else {
             Class::LauncherActivationFailed
         };
-        return Some(failure::fail_with_effect_error(
-            context,
-            Step::Verifying,
-            class,
-            failure,
-        ));
+        return failure::fail_with_effect_error(context, Step::Verifying, class, failure);
     }
-    // Any other failure is retried until the deadline. It is retried at least once, because a single
-    // attempt can outlast the deadline. The work then fails as `RejoinFailed`, which does not blame the
-    // release.
+    let deadlines = &work.intent.deadlines;
     let limit_ms = if is_comparison {
         deadlines.verify.0
     } else {
         deadlines.verify.0.saturating_add(deadlines.backup.0)
     };
-    let is_late = work.progress.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
-    Some(if is_late {
-        failure::fail_with_effect_error(context, Step::Verifying, Class::RejoinFailed, failure)
-    } else {
-        context.retry_after(RETRY_PAUSE)
-    })
+    // Retry at least once, because a single attempt can outlast the deadline.
+    let was_retried = work.progress.failed_attempts > 1;
+    if !was_retried || context.elapsed(work.since_ms) < limit_ms {
+        return context.retry_after(RETRY_PAUSE);
+    }
+    // This class does not blame the release.
+    failure::fail_with_effect_error(context, Step::Verifying, Class::RejoinFailed, failure)
 }
 
 /// Returns the effect that must still run before the node returns to rotation. `Replay` waits for
@@ -323,17 +177,16 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
 /// stored writes.
 pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
     if is_comparison_due(context) {
-        return Some(DataEffect::Compare);
+        Some(DataEffect::Compare)
+    } else if context.ledger.data.holds_writes {
+        Some(DataEffect::Replay)
+    } else {
+        None
     }
-    context
-        .ledger
-        .data
-        .holds_writes
-        .then_some(DataEffect::Replay)
 }
 
 /// Records why a comparison failed, for `status`.
-pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
+pub(super) fn record_failed_comparison(context: &mut StepContext, failure: &Failure) {
     // A `Permanent` failure means that data is missing. Any other failure is recorded only outside an
     // update, because an update retries it and reports it if it lasts.
     let is_in_progress = context.ledger.has_unfinished_work();
@@ -360,7 +213,7 @@ pub(super) fn report_outcome(context: &mut StepContext, outcome: DataOutcome) {
 }
 
 /// Records a data effect that succeeded.
-pub(super) fn data_effect_done(
+pub(super) fn record_success(
     context: &mut StepContext,
     effect: &DataEffect,
     output: &EffectOutput,
@@ -374,20 +227,7 @@ pub(super) fn data_effect_done(
     report_outcome(context, outcome);
     match effect {
         DataEffect::Rehearse(_) => {}
-        DataEffect::Protect(_) => {
-            context.ledger.data.holds_writes = protection.holds_writes;
-            context.ledger.data.is_unverified = protection.comparison_due;
-            // Store the protection in the work, unless this `Protect` ran for a recovery
-            // (`ledger.recovery`), in which the host restores an earlier binary without the leader. If the
-            // work is at a step of its own restart, the `Protect` is the work's even during a recovery.
-            let is_planned = matches!(
-                context.ledger.step(),
-                Some(Step::BackingUp | Step::Restarting)
-            );
-            if context.ledger.recovery.is_none() || is_planned {
-                context.update_work(|work| work.restart.protection = Some(protection));
-            }
-        }
+        DataEffect::Protect(_) => record_protection(context, protection),
         DataEffect::Compare => {
             context.ledger.data.missing_data = None;
             context.ledger.data.is_unverified = false;
@@ -404,6 +244,21 @@ pub(super) fn data_effect_done(
     }
 }
 
+/// Records which protections a `Protect` has put into effect.
+fn record_protection(context: &mut StepContext, protection: Protection) {
+    context.ledger.data.holds_writes = protection.holds_writes;
+    context.ledger.data.is_unverified = protection.comparison_due;
+    // The host also runs `Protect` when it recovers the database outside a plan. That protection is not the
+    // work's, unless the work is at a step that runs `Protect` itself.
+    let is_planned = matches!(
+        context.ledger.step(),
+        Some(Step::BackingUp | Step::Restarting)
+    );
+    if context.ledger.recovery.is_none() || is_planned {
+        context.update_work(|work| work.restart.protection = Some(protection));
+    }
+}
+
 /// Describes the work to the data checks. Returns `None` if the intent has no data policy, or starts no
 /// binary.
 fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
@@ -416,12 +271,7 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         Goal::Drain | Goal::Revert => return None,
     };
     let is_download = matches!(intent.goal, Goal::Stage { url: Some(_), .. });
-    let is_rollback = match intent.goal {
-        // Staging without a URL uses a binary that the host already has. That is a rollback, unless the
-        // plan only restarts the current binary.
-        Goal::Stage { .. } => !is_download && !intent.restart,
-        _ => work.is_rollback(),
-    };
+    let is_rollback = work.is_rollback() || work.stages_rollback();
     let applied = context.memory.applied.as_ref();
     let is_irreversible = match intent.goal {
         Goal::Update { irreversible, .. } => irreversible,
@@ -454,38 +304,4 @@ fn current_version<'a>(context: &'a StepContext) -> Option<&'a str> {
     let running = probe.and_then(|probe| probe.database.version.as_deref());
     let last_good = context.ledger.binaries.last_good.as_ref();
     running.or(last_good.map(|binary| binary.version.as_str()))
-}
-
-#[cfg(test)]
-mod tests {
-    use aegis_updates_model::data::reading::{Amount, Loss};
-
-    use super::*;
-
-    fn risks(findings: &[Finding]) -> Vec<Risk> {
-        let notes = DataOutcome::from_rehearsal(findings, true).notes;
-        notes.iter().filter_map(|it| it.kind.risk()).collect()
-    }
-
-    #[test]
-    fn wait_is_a_risk_only_if_it_fails_requests_and_was_timed_alone() {
-        assert!(risks(Finding::of_wait(15_000).as_slice()).is_empty());
-        let long = Finding::of_wait(15_001);
-        assert_eq!(risks(long.as_slice()), [Risk::RequestsWillFail]);
-        let disturbed = DataOutcome::from_rehearsal(long.as_slice(), false);
-        assert_eq!(disturbed.notes[0].kind, FindingKind::Notice);
-    }
-
-    #[test]
-    fn rollback_is_a_risk_unless_the_old_binary_fails_anyway() {
-        let unreadable = || Finding::RollbackWouldLose(vec![Loss::new("keys", Amount::Uncounted)]);
-        let no_start = || Finding::RollbackWouldLose(Vec::new());
-        let broken = || Finding::ValuesNotCompared;
-        assert_eq!(risks(&[unreadable()]), [Risk::RollbackLoss]);
-        assert_eq!(risks(&[no_start()]), [Risk::RollbackLoss]);
-        assert_eq!(risks(&[unreadable(), broken()]), [Risk::RollbackLoss]);
-        assert!(risks(&[no_start(), broken()]).is_empty());
-        let model = "documents".to_owned();
-        assert!(risks(&[Finding::RollbackConverts { model }]).is_empty());
-    }
 }

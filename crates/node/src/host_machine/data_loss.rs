@@ -31,6 +31,37 @@ pub struct DataCopyRecord {
     pub is_outdated: bool,
 }
 
+impl Work {
+    /// Returns the copy of the data directory that `roll --back-up-data` makes before the start, or
+    /// `None` if the plan does not ask for one.
+    ///
+    /// The copy is labeled with the binary whose data it holds, and a rollback to that binary restores it.
+    /// The label must not be the update's target, or a later return to the target would restore the old
+    /// data and discard all writes since.
+    pub fn data_copy(&self) -> Option<DataCopy> {
+        let Goal::Update {
+            target,
+            rollback_target,
+            back_up_data: true,
+            ..
+        } = &self.intent.goal
+        else {
+            return None;
+        };
+        let binary = if rollback_target.digest == target.digest {
+            let previous = self.restart.previous_binary;
+            previous.filter(|previous| *previous != target.digest)?
+        } else {
+            rollback_target.digest
+        };
+        Some(DataCopy {
+            binary,
+            plan: self.intent.plan,
+            timeout: self.intent.deadlines.backup,
+        })
+    }
+}
+
 /// Records in the ledger the copy that the update in progress makes, if any. If a copy of the same old
 /// binary's files exists, for example from an earlier attempt, the host keeps it instead of making another.
 /// The existing record then stays too, including its `is_outdated`.

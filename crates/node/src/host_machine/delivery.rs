@@ -5,7 +5,7 @@
 //! a `Delivery`, which holds the findings from comparing the data after a crash, and any other losses of
 //! data.
 
-use super::data_checks::DataOutcome;
+use super::data_effect::DataOutcome;
 use super::input::Input;
 use crate::data::records::Delivery;
 

@@ -1,46 +1,31 @@
-//! The steps before a node's binary is swapped: `Draining` takes the node out of rotation, `Flushing` makes
-//! the database write its buffers, and `BackingUp` secures the old binary and the data. An operator's drain
-//! swaps no binary. It goes from `Draining` to `Drained`, and waits there.
+//! The steps that quiesce the database: `Draining` takes the node out of rotation, and `Flushing` makes the
+//! database write its buffers. A database that is down is neither drained nor flushed. An operator's drain
+//! swaps no binary, so it goes from `Draining` to `Drained`, and waits there.
 //!
-//! `Work` is the ledger's record of the intent that the host is carrying out. Each `drive_` function
-//! advances it within one step, which consists of numbered *parts* (see `part`). The work ends with its
-//! *answer*, the result that the host reports to the cluster. These steps precede the swap, so a failure
-//! returns the node to rotation unchanged (a *revert*). A database that is down is neither drained nor
-//! flushed.
+//! These steps precede the commit point, so a failure returns the node to rotation unchanged. The two
+//! `revert_if_` functions do the same if the database's state no longer allows a stop. Later steps call them
+//! too.
 //!
-//! An *export* saves what the database holds only in memory, such as its secrets, so that the next process
-//! can import it. In an update, the data checks (`data_checks`) make the export. Two kinds of work have no
-//! data checks before the stop, and so export during `Draining`: an operator's drain, which usually
-//! precedes a reboot, and a rollback that restores a database backup.
-//!
-//! A failure is a *refusal* (`is_refusal`) if the host found it unsafe to continue: the stop would lose
-//! data that the operator has not accepted, or a primary could not hand its role to a replica.
+//! A failure is a *refusal* if the host found it unsafe to continue: the stop would lose data that the
+//! operator has not accepted, or a primary could not hand its role to a replica.
 
-use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
+use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::deadlines::InFlight;
-use aegis_updates_model::plans::findings::NodeFinding;
-use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
 
-use super::action::{BinarySource, Effect};
+use super::action::Effect;
 use super::context::{Flow, StepContext};
-use super::data_checks::DataOutcome;
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
-use super::part::{DrainPart, FilesPart, FlushPart};
+use super::part::{DrainPart, FlushPart};
 use super::work::answer_if_satisfied;
-use super::{data_checks, failure, probes, reports, revert, work};
-use crate::data::procedure::RebootNote;
+use super::{export, failure, probes, revert, work};
 
-/// Takes the node out of rotation: reports it as not ready, waits up to `drain_grace` for load balancers to
-/// notice, runs `Effect::Drain` (the database's drain call and the operator's hooks), and waits for client
-/// connections to close. Then makes the export, if `exports_in_drain` requires it.
+/// Takes the node out of rotation, waits for client connections to close, and makes the export if the work
+/// needs one.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -56,24 +41,7 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
         return handle_drain_failure(context, work, failure);
     }
     match DrainPart::from(work.progress.part) {
-        DrainPart::Drain => {
-            if let Some(flow) = revert_if_recovered(context, work) {
-                return flow;
-            }
-            context.set_ready(false);
-            if !context.balancers_follow(
-                work,
-                context.ledger.rotation.unready_since_ms,
-                BalancerWait::DrainGrace,
-            ) {
-                return Flow::Wait;
-            }
-            context.ledger.rotation.drained = true;
-            context.run_for_work(Effect::Drain {
-                hooks: work.hooks(),
-                timeout: deadlines.drain,
-            })
-        }
+        DrainPart::Drain => leave_rotation(context, work),
         // The plan aborts the requests in flight, or lets the database hand them to its next process, so
         // there is no need to wait for open connections.
         DrainPart::AwaitClients
@@ -86,7 +54,7 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             timeout: deadlines.drain,
         }),
         // With `for_reboot`, `Effect::Flush` checks what a stop would lose, and makes the export.
-        DrainPart::Export if exports_in_drain(work) => context.run_for_work(Effect::Flush {
+        DrainPart::Export if export::is_needed(work) => context.run_for_work(Effect::Flush {
             timeout: deadlines.flush,
             hands_over_work: false,
             for_reboot: true,
@@ -95,67 +63,25 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
     }
 }
 
-/// Whether the work makes its export during `Draining`: it is an operator's drain, or restores a database
-/// backup.
-fn exports_in_drain(work: &Work) -> bool {
-    work.intent.goal == Goal::Drain || work.intent.backup_to_restore.is_some()
-}
-
-/// Handles a completed export, and reports what a reboot keeps and loses.
-///
-/// It marks the data as unverified, so that the data checks run and import the export before clients
-/// return. It also records whether the host now stores the writes that peers replicate to this node
-/// (`holds_writes`), because those must be replayed later.
-pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
-    context.ledger.data.is_unverified = true;
-    context.ledger.data.holds_writes |= outcome.protection.holds_writes;
-    if !outcome.notes.is_empty() {
-        report_notes(context, outcome.notes.clone(), outcome.outlook);
+/// Reports the node as not ready, and waits up to `drain_grace` for load balancers to notice. Then runs the
+/// database's drain call and the operator's hooks.
+fn leave_rotation(context: &mut StepContext, work: &Work) -> Flow {
+    if let Some(flow) = revert_if_recovered(context, work) {
+        return flow;
     }
-}
-
-/// Reports a failed export as a note. The drain of an unhealthy database, or one for a rollback,
-/// continues without the export, so the operator would otherwise not learn of the failure.
-pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
-    // A refusal needs no note, because it fails the work and is reported as the reason.
-    if failure.is_refusal {
-        return;
+    context.set_ready(false);
+    if !context.balancers_follow(
+        work,
+        context.ledger.rotation.unready_since_ms,
+        BalancerWait::DrainGrace,
+    ) {
+        return Flow::Wait;
     }
-    // A rollback exports here only because it restores a database backup. No reboot follows, so the note
-    // must not mention one.
-    if context.work().is_some_and(Work::is_rollback) {
-        return report_notes(context, vec![NodeFinding::notice(&failure.detail)], None);
-    }
-    let note = RebootNote::NotExported(DataError::failed(&failure.detail));
-    report_notes(
-        context,
-        vec![NodeFinding::notice(&note)],
-        Some(note.outlook()),
-    );
-}
-
-/// Reports data that was lost in a restart outside an update, such as a reboot. An operator must normally
-/// acknowledge such a report. If the work in progress is a drain or a backup's restore for which the
-/// operator has accepted this loss, the report is only a note.
-pub(super) fn report_unless_accepted(context: &mut StepContext, lost: LostData) {
-    let is_accepted = context.work().is_some_and(|work| {
-        let policy = work.intent.data_policy.as_ref();
-        exports_in_drain(work)
-            && !work.is_answered()
-            && policy.is_some_and(|it| it.accepts(&lost.model))
-    });
-    let report = if is_accepted {
-        Report::data(vec![NodeFinding::notice(&lost)], false)
-    } else {
-        Report::Noticed(Notice::DataLost(lost))
-    };
-    reports::report(context, report);
-}
-
-/// Reports `notes` to the cluster. `outlook` states whether a reboot would keep the data.
-fn report_notes(context: &mut StepContext, notes: Vec<NodeFinding>, outlook: Option<Outlook>) {
-    reports::report(context, Report::data(notes, false));
-    reports::attach_outlook(context, outlook);
+    context.ledger.rotation.drained = true;
+    context.run_for_work(Effect::Drain {
+        hooks: work.hooks(),
+        timeout: work.intent.deadlines.drain,
+    })
 }
 
 /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
@@ -172,16 +98,14 @@ pub(super) fn drive_drained(context: &mut StepContext) -> Flow {
 /// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
 /// requires in-flight requests to finish.
 fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failure) -> Flow {
-    let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
-    if failure.kind == FailureKind::TimedOut
-        && DrainPart::from(work.progress.part) == DrainPart::AwaitClients
-        && tolerates_timeout
-    {
+    let part = DrainPart::from(work.progress.part);
+    let are_clients_slow = part == DrainPart::AwaitClients && failure.kind == FailureKind::TimedOut;
+    if are_clients_slow && work.intent.deadlines.in_flight != InFlight::Finish {
         return context.next_part();
     }
     // The stop would lose data without consent. Fail even if the database is unhealthy, because a hung
     // database still holds that data.
-    if failure.is_refusal && DrainPart::from(work.progress.part) == DrainPart::Export {
+    if failure.is_refusal && part == DrainPart::Export {
         return failure::fail_with_effect_error(
             context,
             Step::Draining,
@@ -241,80 +165,6 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
         }),
         FlushPart::Done => work::enter(context, Step::BackingUp),
     }
-}
-
-/// Runs the last step before the swap. It calls `prepare_files`, which usually has nothing left to do. It
-/// then calls `protect_data`, in which the data checks shut clients out and count the records.
-/// `retry_protection` repeats that call after a temporary error.
-pub(super) fn drive_backing_up(
-    context: &mut StepContext,
-    work: &Work,
-    probe: &HealthProbe,
-) -> Flow {
-    let flow = data_checks::retry_protection(context, work)
-        .or_else(|| prepare_files(context, work, probe))
-        .or_else(|| data_checks::protect_data(context, work));
-    match flow {
-        Some(flow) => flow,
-        None => work::enter(context, Step::Swapping),
-    }
-}
-
-/// Saves the binary that a rollback would return to (the rollback target), and writes the new binary
-/// beside the install path. Returns `None` when both are in place.
-///
-/// Copying large files is slow, so an update first calls this while the node still serves. The call in
-/// `BackingUp` has work to do only if the daemon has restarted since.
-pub(super) fn prepare_files(
-    context: &mut StepContext,
-    work: &Work,
-    probe: &HealthProbe,
-) -> Option<Flow> {
-    let target_digest = work.target_digest()?;
-    if let Some(failure) = &work.progress.failure {
-        return Some(failure::fail_with_effect_error(
-            context,
-            Step::BackingUp,
-            Class::ApplyFailed,
-            failure,
-        ));
-    }
-    let is_prepared = context.memory.verified_binary == Some(target_digest);
-    match (FilesPart::from(work.progress.part), &work.intent.goal) {
-        // Save the rollback target, unless both files are already in place.
-        (
-            FilesPart::BackUp,
-            Goal::Update {
-                rollback_target, ..
-            },
-        ) if !(is_prepared
-            && context.ledger.binaries.backed_up == Some(rollback_target.digest)) =>
-        {
-            Some(context.run_for_work(Effect::BackUp {
-                digest: rollback_target.digest,
-                timeout: work.intent.deadlines.backup,
-            }))
-        }
-        (FilesPart::Done, _) => None,
-        _ if is_prepared || probe.database.installed == Some(target_digest) => None,
-        _ => Some(prepare(context, work, target_digest)),
-    }
-}
-
-/// Writes the binary with `target_digest` beside the install path. The ledger records the file
-/// first, so that it is cleaned up even after a crash.
-pub(super) fn prepare(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
-    context.ledger.binaries.prepared = Some(target_digest);
-    context.run_for_work(Effect::Prepare {
-        digest: target_digest,
-        from: match work.intent.goal {
-            Goal::Rollback { .. } => BinarySource::Backup,
-            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {
-                BinarySource::Staged
-            }
-        },
-        timeout: work.intent.deadlines.backup,
-    })
 }
 
 /// The leader may grant a rollback because the node is unhealthy. For such a rollback, this function checks

@@ -14,10 +14,10 @@ use aegis_updates_model::plans::progress::Step;
 
 use super::action::Effect;
 use super::context::StepContext;
-use super::data_checks::DataEffect;
+use super::data_effect::DataEffect;
 use super::input::{EffectOutput, Failure, Process};
 use super::runs::{Cause, Starter};
-use super::{binaries, data_checks, drain};
+use super::{binaries, data_checks, export};
 
 /// Records the result of `effect`. The code that started an effect handles its failure. Only two failures
 /// are also recorded here, for the operator: that of the data check after a start (`Compare`), and that of
@@ -38,14 +38,14 @@ pub(super) fn record(
     match (effect, result) {
         (_, Ok(output)) => record_success(context, effect, output),
         (Effect::Data(DataEffect::Compare), Err(failure)) => {
-            data_checks::comparison_failed(context, failure);
+            data_checks::record_failed_comparison(context, failure);
         }
         (
             Effect::Flush {
                 for_reboot: true, ..
             },
             Err(failure),
-        ) => drain::export_failed(context, failure),
+        ) => export::report_failure(context, failure),
         (_, Err(_)) => {}
     }
 }
@@ -57,9 +57,11 @@ fn record_success(context: &mut StepContext, effect: &Effect, output: &EffectOut
         (Effect::BackUp { digest, .. }, _) => context.ledger.binaries.backed_up = Some(*digest),
         (Effect::Undrain, _) => record_undrain(context),
         (Effect::Swap { digest, .. }, _) => record_swap(context, *digest),
-        (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
+        (Effect::Data(effect), _) => data_checks::record_success(context, effect, output),
         // Before a reboot, `Flush` also exports the secrets that the database holds only in memory.
-        (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
+        (Effect::Flush { .. }, EffectOutput::Data(outcome)) => {
+            export::record_success(context, outcome)
+        }
         (Effect::Stop { .. }, output) => {
             context.ledger.runs.record_end(Cause::Host, context.now.ms);
             set_process(context, None, None);

@@ -25,7 +25,7 @@
 //! database.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::fleet::intent::{Goal, Intent};
+use aegis_updates_model::fleet::intent::Goal;
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
@@ -33,7 +33,7 @@ use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery, Ledger};
 use super::memory::Host;
-use super::{data_checks, restore, revert, swap};
+use super::{cleanup, data_checks, restart, restore};
 
 /// The most restores that are begun after one exit. A restore is repeated only if its data checks could not
 /// run.
@@ -111,10 +111,8 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed?;
-    // In this order: undo a rollback whose target has failed, wait for a target that is still starting, end
-    // if the binary was replaced, and give up if the rollback is superseded.
     if must_reinstall(context, &probe, pending) {
-        return is_retry_due(context).then(|| reinstall(context, &probe, pending.failed));
+        return restore::is_retry_due(context).then(|| reinstall(context, &probe, pending.failed));
     }
     if awaits_response(context, &probe, pending) {
         return None;
@@ -138,9 +136,10 @@ fn drive_stage(
     match pending.stage {
         Stage::Locking => Some(set_lock(context, true)),
         Stage::Locked { attempts } => {
-            let may_begin =
-                has_exited && !context.ledger.has_unfinished_work() && is_retry_due(context);
-            may_begin.then(|| attempt(context, probe, pending.target, attempts))
+            let may_begin = has_exited
+                && !context.ledger.has_unfinished_work()
+                && restore::is_retry_due(context);
+            may_begin.then(|| restore_target(context, probe, pending.target, attempts))
         }
         // The checks in `drive` found nothing left to wait for or to undo, so the pending rollback ends. It
         // does not release the start lock. The restore has done that to start its binary, or has kept the
@@ -151,11 +150,11 @@ fn drive_stage(
         }
         Stage::Resuming if has_exited => {
             data_checks::expect_unplanned_start(context);
-            let start = swap::unplanned_start(context, pending.failed);
+            let start = restart::unplanned_start(context, pending.failed);
             Some(context.run_effect(EffectOwner::Cleanup, start))
         }
         Stage::Resuming => Some(enter(context, Stage::Unlocking)),
-        Stage::Unlocking => is_retry_due(context).then(|| set_lock(context, false)),
+        Stage::Unlocking => restore::is_retry_due(context).then(|| set_lock(context, false)),
     }
 }
 
@@ -169,10 +168,6 @@ fn end_after_replacement(context: &mut StepContext, installed: Digest) -> Option
     // Otherwise this rollback or a plan has installed the binary, and that code also starts it.
     context.ledger.rollback_at_exit = None;
     None
-}
-
-const fn is_retry_due(context: &StepContext) -> bool {
-    context.now.ms >= context.memory.recovery.retry_at_ms
 }
 
 fn stage(context: &StepContext) -> Option<Stage> {
@@ -207,7 +202,7 @@ fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackA
         }
         Stage::Verifying { since_ms } => {
             let waited_ms = probe.at_ms.saturating_sub(since_ms);
-            let has_timed_out = waited_ms >= revert::deadlines(context).verify.0;
+            let has_timed_out = waited_ms >= context.deadlines().verify.0;
             has_timed_out && !probe.manager.stopped_by_operator && !is_superseded(context)
         }
         // A restore whose data checks could not run clears `recovery`, the record of its progress. The
@@ -242,19 +237,19 @@ pub(super) fn is_reinstalling(context: &StepContext) -> bool {
 fn is_superseded(context: &StepContext) -> bool {
     let applied = context.memory.applied.as_ref();
     let has_other_work = context.work().is_some_and(|work| {
-        let Intent { goal, restart, .. } = &work.intent;
-        // A rollback begins by staging its binary, and that step must not count as other work. It has no
-        // URL, because it uses a saved binary. A plan that only restarts the node stages without a URL too,
-        // but sets `restart`.
-        let stages_rollback = matches!(goal, Goal::Stage { url: None, .. }) && !restart;
-        !(work.is_rollback() || stages_rollback || *goal == Goal::Revert)
+        !(work.is_rollback() || work.stages_rollback() || work.intent.goal == Goal::Revert)
     });
     has_other_work || applied.is_some_and(|it| it.observe_only)
 }
 
 /// Begins a restore of the target after the exit. Gives up if an earlier restore was refused or has
 /// failed, or if its data checks could not run `ATTEMPTS_MAX` times.
-fn attempt(context: &mut StepContext, probe: &HealthProbe, target: Digest, attempts: u32) -> Flow {
+fn restore_target(
+    context: &mut StepContext,
+    probe: &HealthProbe,
+    target: Digest,
+    attempts: u32,
+) -> Flow {
     let has_failed = attempts > 0 && has_restore_ended(context);
     if has_failed || attempts >= ATTEMPTS_MAX {
         return enter(context, Stage::Resuming);
@@ -295,7 +290,7 @@ pub(super) fn record_result(
             return;
         }
         (Effect::SetStartLock { is_locked: false }, Err(_)) => {
-            let retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
+            let retry_at_ms = context.now.ms.saturating_add(cleanup::RECHECK_INTERVAL.0);
             context.memory.recovery.retry_at_ms = retry_at_ms;
             return;
         }
@@ -322,7 +317,7 @@ fn is_reversible_attempt(context: &StepContext) -> bool {
 /// Schedules the rollback that was just refused to run at the process's exit. It does so only if the
 /// rollback was automatic, and the node is unhealthy or has crashed.
 fn schedule(context: &mut StepContext) {
-    let Some((work, probe)) = context.work().zip(context.memory.probe.as_ref()) else {
+    let (Some(work), Some(probe)) = (context.work(), &context.memory.probe) else {
         return;
     };
     // `must_keep_writes` marks an automatic rollback. A rollback that an operator has requested is not

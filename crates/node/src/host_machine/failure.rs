@@ -1,5 +1,4 @@
-//! Ends the host's *work*, its progress on the current intent, with a failure. Chooses the failure's class
-//! and writes its message.
+//! Ends the host's work with a failure. Chooses the failure's class and writes its message.
 //!
 //! The class tells the leader what went wrong. Two classes blame the release: `HealthGateFailed` (the
 //! database did not become healthy) and `LauncherActivationFailed` (it did not start). They can
@@ -39,13 +38,13 @@ pub(super) fn fail(
     // the rollback too, this call reports that the host is at fault, and not the release.
     fence::compare_failed_starts(context, step, class);
     let detail = detail.into();
-    let (reported, detail) = match suspect_settings(context, class) {
+    let (reported_class, detail) = match suspect_settings(context, class) {
         Some((settings, blameless)) => (blameless, format!("{detail}; {settings}")),
         None => (class, detail),
     };
     let answer = IntentResult::Failed {
         step,
-        class: reported,
+        class: reported_class,
         detail: add_log_hint(context, class, detail),
     };
     if context.work().is_some_and(|work| work.past_commit_point) {
@@ -143,10 +142,12 @@ pub(super) fn fail_with_effect_error(
     let flag = context
         .work()
         .and_then(|it| timeout_flag(step, it.progress.part));
-    let detail = match flag.filter(|_| failure.kind == FailureKind::TimedOut) {
-        Some(flag) => add_timeout_flag(context, failure.detail.clone(), flag),
-        None => failure.detail.clone(),
-    };
+    let mut detail = failure.detail.clone();
+    if failure.kind == FailureKind::TimedOut
+        && let Some(flag) = flag
+    {
+        detail = add_timeout_flag(context, detail, flag);
+    }
     report_required_options(context, failure);
     fail(context, step, class, detail)
 }

@@ -8,9 +8,6 @@
 //!    the rollback (the *working binary*), and `drive` reinstalls it if the target fails to start. This
 //!    is the *fallback*. It also runs if the data checks find, after the database has stopped, that the
 //!    target would lose data, and refuse to start it.
-//!
-//! The *work* is the host's progress on its current intent, and the work's *answer* is its final
-//! result.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -94,10 +91,11 @@ fn is_working(context: &StepContext, probe: &HealthProbe) -> bool {
 /// start the target. The target would lose data that the stopped binary can read, so the stopped binary is
 /// started again even if it was unhealthy.
 pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
-    let digest = work
-        .restart
-        .previous_binary
-        .filter(|_| is_reversible(context, work));
+    let digest = if is_reversible(context, work) {
+        work.restart.previous_binary
+    } else {
+        None
+    };
     context.update_work(|work| work.restart.working_binary = digest);
 }
 
@@ -122,9 +120,10 @@ pub(super) fn binary(context: &StepContext) -> Option<Digest> {
             ..
         })
     );
-    work.restart
-        .working_binary
-        .filter(|_| work.past_commit_point && has_target_failed)
+    if !work.past_commit_point || !has_target_failed {
+        return None;
+    }
+    work.restart.working_binary
 }
 
 /// Starts the fallback if the rollback has failed and its target does not respond. Forgets the working
@@ -149,10 +148,7 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     }
     // Wait if the target responds and may yet become healthy, if an operator has stopped the database,
     // or if the next retry is not due.
-    if probe.responds()
-        || probe.manager.stopped_by_operator
-        || context.now.ms < context.memory.recovery.retry_at_ms
-    {
+    if probe.responds() || probe.manager.stopped_by_operator || !restore::is_retry_due(context) {
         return None;
     }
     context.memory.recovery.fallback_for = Some(context.ledger.newest_generation);

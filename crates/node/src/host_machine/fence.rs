@@ -10,8 +10,7 @@
 //! - If that attempt succeeds, or the previous binary fails just as the release did, the host reports
 //!   that the release is not at fault, so that it is not quarantined.
 //!
-//! The *work* is the host's progress on its current intent, such as an update or a rollback. It is
-//! *answered* once it has a final result. `docs/internals/data-checks.md` describes the fence.
+//! `docs/internals/data-checks.md` describes the fence.
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::fleet::intent::Goal;
@@ -24,7 +23,7 @@ use super::context::{Flow, StepContext};
 use super::ledger::{EffectOwner, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::RestartPart;
-use super::{failure, reports, swap};
+use super::{failure, reports, restart};
 
 /// How long clients wait for the leader to order the rollback of a failed update.
 const ROLLBACK_WAIT_MS: u64 = 5_000;
@@ -149,7 +148,7 @@ pub(super) fn drive_last_attempt(
         Some(failure) => {
             failure::fail_with_effect_error(context, step, Class::LauncherActivationFailed, failure)
         }
-        None => context.run_for_work(swap::planned_start(work, target)),
+        None => context.run_for_work(restart::planned_start(work, target)),
     })
 }
 

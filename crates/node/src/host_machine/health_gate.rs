@@ -1,14 +1,13 @@
 //! Fails an update whose restarted database is not healthy, and decides whether the release is to
-//! blame. The steps in `verify` call these functions.
+//! blame. The steps `Verifying`, `Rejoining` and `Soaking` call these functions.
 //!
 //! The failure's class assigns the blame. `HealthGateFailed` quarantines the release, which blocks
 //! further rolls of it. `RejoinFailed` quarantines nothing, and is used if the cause may be the
 //! network, the other nodes or the daemon's own probes.
 //!
-//! The *work* is the host's current update or rollback, and its *target* is the binary that it starts. Some
-//! databases, such as etcd, run their own replication protocol. Their nodes are *members* of a *group*,
-//! which is separate from the daemons' Raft cluster. Only the probe of a member has a `replication` field,
-//! which shows whether the member has caught up with its group.
+//! Some databases, such as etcd, run their own replication protocol. Their nodes are *members* of a
+//! *group*, which is separate from the daemons' Raft cluster. Only the probe of a member has a
+//! `replication` field, which shows whether the member has caught up with its group.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;

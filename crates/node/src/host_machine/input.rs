@@ -24,7 +24,7 @@ use aegis_updates_model::plans::statement_watch::Watch;
 use aegis_updates_model::statements::{Counters, Unread};
 use serde::{Deserialize, Serialize};
 
-use super::data_checks::DataOutcome;
+use super::data_effect::DataOutcome;
 
 /// An event or a state that the driver passes to `advance`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Decides what a host may do without instructions from the leader.
 //!
-//! A host is *isolated* if it has seen no Raft commit for `ISOLATED_AFTER`. Its *work* is the leader's
-//! current order for it, such as an update. The work's *commit point* is the swap of the binary. An
-//! isolated host does only the following, so that a quorum loss does not leave the node out of service:
+//! A host is *isolated* if it has seen no Raft commit for `ISOLATED_AFTER`. It then does only the following, so
+//! that a quorum loss does not leave the node out of service:
 //!
-//! - It reverts work that has not reached its commit point.
+//! - It reverts work that has not reached its commit point, the swap of the binary.
 //! - It starts a database that is down.
 //! - It *restores* (reinstalls and starts) an earlier binary, once, if that start does not help or the
 //!   update has failed.
@@ -24,7 +23,7 @@ use aegis_updates_model::plans::progress::Step;
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
-use super::{data_checks, data_loss, exit_rollback, fallback, probes, restore, revert, swap};
+use super::{data_checks, data_loss, exit_rollback, fallback, probes, restart, restore, revert};
 
 /// Makes one recovery transition. Returns `None` if none is needed and the normal work should continue.
 ///
@@ -108,35 +107,31 @@ pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
 
 /// Recovers an unhealthy database on an isolated host.
 fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    if !may_stop(context, probe) || context.now.ms < context.memory.recovery.retry_at_ms {
+    if !may_stop(context, probe) || !restore::is_retry_due(context) {
+        return None;
+    }
+    // Neither binary is safe to start: the other nodes' version is unknown, or the data is incomplete.
+    if is_in_unresolved_hard_fork(context) || awaits_restore(context, probe) {
+        return None;
+    }
+    // A database with its own replication group may not respond until it reaches its peers, and they may
+    // no longer accept the previous version. It is therefore only started, and never restored.
+    if probe.replication.is_some() {
+        if probe.is_down() && context.ledger.recovery.is_none() {
+            return start_installed_binary(context, probe);
+        }
         return None;
     }
     match context.ledger.recovery {
-        // Neither binary is safe to start: the other nodes' version is unknown, or the data is incomplete.
-        _ if is_in_unresolved_hard_fork(context) || awaits_restore(context, probe) => None,
-        // A database with its own replication group may not respond until it reaches its peers, and they
-        // may no longer accept the previous version. It is therefore only started, and never restored.
-        _ if probe.replication.is_some() => {
-            let can_start = probe.is_down() && context.ledger.recovery.is_none();
-            if can_start {
-                start_installed_binary(context, probe)
-            } else {
-                None
-            }
-        }
         // The update failed, so restore the previous binary.
-        None if context.ledger.has_failed_after_commit_point() => Some(restore::begin_restore(
-            context,
-            probe,
-            rollback_target(context),
-        )),
+        None if context.ledger.has_failed_after_commit_point() => {
+            Some(restore_previous_binary(context, probe))
+        }
         // The first remedy for a stopped database is to start it.
         None if probe.is_down() => start_installed_binary(context, probe),
         // If that start does not make it healthy in time, restore the previous binary.
-        Some(IsolatedRecovery::Started { at_ms }) => {
-            let timed_out = startup_timed_out(context, at_ms);
-            let target = rollback_target(context);
-            timed_out.then(|| restore::begin_restore(context, probe, target))
+        Some(IsolatedRecovery::Started { at_ms }) if startup_timed_out(context, at_ms) => {
+            Some(restore_previous_binary(context, probe))
         }
         // `Healed` means that the host abandoned a restore because the database recovered. Begin a new
         // recovery only if the database is down, or has been unhealthy for as long as a start may take.
@@ -145,10 +140,12 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
             context.ledger.recovery = None;
             Some(Flow::Continue)
         }
-        // Leave the database alone: it still runs, or a restore is in progress or has already been tried.
+        // Leave the database alone: it still runs or may yet start, or a restore is in progress or has
+        // already been tried.
         None
         | Some(
-            IsolatedRecovery::Restoring { .. }
+            IsolatedRecovery::Started { .. }
+            | IsolatedRecovery::Restoring { .. }
             | IsolatedRecovery::Undoing { .. }
             | IsolatedRecovery::Healed
             | IsolatedRecovery::Restored,
@@ -156,9 +153,14 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
     }
 }
 
+fn restore_previous_binary(context: &mut StepContext, probe: &HealthProbe) -> Flow {
+    let target = rollback_target(context);
+    restore::begin_restore(context, probe, target)
+}
+
 /// Whether the start and verify timeouts together have elapsed since `since_ms`.
 fn startup_timed_out(context: &StepContext, since_ms: u64) -> bool {
-    let deadlines = revert::deadlines(context);
+    let deadlines = context.deadlines();
     context.elapsed(since_ms) >= deadlines.start.0.saturating_add(deadlines.verify.0)
 }
 
@@ -187,7 +189,7 @@ fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Opt
     data_checks::expect_unplanned_start(context);
     Some(context.run_effect(
         EffectOwner::IsolatedRecovery,
-        swap::unplanned_start(context, digest),
+        restart::unplanned_start(context, digest),
     ))
 }
 
@@ -212,16 +214,10 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     // The database may still recover without help if it responds, or if it has been unhealthy for less time
     // than a start may take.
     let may_recover = probe.responds() || !is_persistently_unhealthy(context);
-    let is_retry_due = context.now.ms >= context.memory.recovery.retry_at_ms;
-    if was_attempted || is_outage_planned || may_recover || !is_retry_due {
+    if was_attempted || is_outage_planned || may_recover || !restore::is_retry_due(context) {
         return None;
     }
-    let last_good = context
-        .ledger
-        .binaries
-        .last_good
-        .as_ref()
-        .map(|it| it.digest);
+    let last_good = context.ledger.binaries.last_good_digest();
     Some(restore::begin_restore(context, &probe, last_good))
 }
 
@@ -257,12 +253,7 @@ fn rollback_target(context: &StepContext) -> Option<Digest> {
     if let Some(working_binary) = fallback::binary(context) {
         return Some(working_binary);
     }
-    let last_good = context
-        .ledger
-        .binaries
-        .last_good
-        .as_ref()
-        .map(|it| it.digest);
+    let last_good = context.ledger.binaries.last_good_digest();
     let Some(work) = context.work() else {
         return last_good;
     };
@@ -286,11 +277,6 @@ fn rollback_target(context: &StepContext) -> Option<Digest> {
 }
 
 impl Work {
-    /// Whether an operator has drained the node for maintenance.
-    pub fn is_drained(&self) -> bool {
-        self.phase == Phase::At(Step::Drained)
-    }
-
     /// Whether the work is past its commit point or is reverting, and so must not be interrupted.
     const fn must_finish(&self) -> bool {
         self.is_committed() || matches!(self.phase, Phase::Reverting(_))

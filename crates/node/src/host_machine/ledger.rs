@@ -1,25 +1,17 @@
 //! The ledger: the state that a host writes to disk so that it can resume an update after a crash.
 //! It holds the current work, the progress on it, and the reports not yet delivered.
 //!
-//! - *Work* is the host's progress on one instruction from the leader (an intent).
-//! - A *generation* is the increasing number that the leader gives each of a node's intents.
-//! - The *answer* is the result that ends the work, such as success or failure. The host reports it to
-//!   the Raft log.
-//! - The *commit point* is the rename (swap) of the new binary into place. Before it, the work can be
-//!   abandoned without changing the node.
-//! - An *effect* is one operation on the host, such as a download or a stop.
+//! The *commit point* is the rename (swap) of the new binary into place. Before it, the work can be
+//! abandoned without changing the node.
 //!
 //! The ledger is plain data, which the daemon stores on `Action::Persist`. State that need not survive
 //! a crash is in the module `memory`.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::ids::{Generation, NodeName};
+use aegis_updates_model::base::ids::{Generation, HookName, NodeName};
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_model::fleet::intent::{Intent, PermitKind};
-use aegis_updates_model::fleet::observation::{
-    Database, IntentResult, Notice, Observation, Report,
-};
+use aegis_updates_model::fleet::intent::{Goal, Intent, PermitKind};
+use aegis_updates_model::fleet::observation::{Database, IntentResult, Observation};
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::statements::Baseline;
 use serde::{Deserialize, Serialize};
@@ -31,12 +23,13 @@ use super::data_loss::DataCopyRecord;
 use super::exit_rollback::RollbackAtExit;
 use super::input::Process;
 use super::part::{Part, Progress, RestorePart, UndoPart};
-use super::reports::{self, Reported};
+use super::rejoin::PeerEvidence;
+use super::reports;
+use super::reports::Reported;
 use super::requested_stop::RequestedStop;
+use super::restart::Restart;
 use super::rotation::Rotation;
 use super::runs::Runs;
-use super::swap::Restart;
-use super::verify::PeerEvidence;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
@@ -245,62 +238,6 @@ impl Ledger {
         }
     }
 
-    /// Converts the ledger of a host that was removed from the cluster and joins again as a new member.
-    /// Generations start over, and undelivered reports are dropped unless they report lost data. Facts
-    /// about the host's files and database are kept, including the losses that no operator has
-    /// acknowledged.
-    pub fn reset_for_new_member(self) -> Self {
-        let outbox = self.losses_for_new_member();
-        let work = self.work.and_then(Work::interrupted);
-        Self {
-            reports: Reported {
-                sequence: outbox.last().map_or(0, |newest| newest.sequence),
-                ..Reported::default()
-            },
-            outbox,
-            binaries: Binaries {
-                // `swapped` means that a binary was swapped in and has not started yet. It stays set only
-                // if the work that swapped the binary in is kept too.
-                swapped: self.binaries.swapped && work.is_some(),
-                ..self.binaries
-            },
-            work,
-            boot: self.boot,
-            rotation: self.rotation,
-            data: self.data,
-            data_copy: self.data_copy,
-            expected: self.expected,
-            runs: self.runs,
-            rollback_at_exit: self.rollback_at_exit,
-            ..Self::new(self.node)
-        }
-    }
-
-    /// Returns the outbox of a new member: one report for each unacknowledged loss of data.
-    fn losses_for_new_member(&self) -> Vec<Observation> {
-        // The cluster once recorded these losses, but `cluster recover` may have discarded them since. They
-        // get sequence number 0, which counts as already delivered. The host therefore sends one again only
-        // if `reports::missed_losses` finds that the cluster lacks it.
-        let recorded = self.reports.recorded_losses.iter().map(|loss| Observation {
-            node: self.node.clone(),
-            generation: Generation::default(),
-            sequence: 0,
-            database: Database::default(),
-            report: Report::Noticed(Notice::DataLost(loss.clone())),
-            outlook: None,
-        });
-        let undelivered = self.outbox.iter().filter(|it| reports::is_loss(it));
-        let undelivered = undelivered.map(|loss| Observation {
-            generation: Generation::default(),
-            // Clear the database state, which is out of date. The cluster uses the first binary that a new
-            // member reports to decide whether the node rejoins an unfinished plan, so that report must be
-            // current.
-            database: Database::default(),
-            ..loss.clone()
-        });
-        recorded.chain(undelivered).collect()
-    }
-
     /// Returns the losses that no operator has acknowledged, whether or not the cluster has them.
     pub fn unacknowledged_losses(&self) -> impl Iterator<Item = &LostData> {
         let undelivered = self.outbox.iter().filter_map(reports::loss_in);
@@ -351,32 +288,6 @@ impl Work {
         }
     }
 
-    /// Returns this work if the host must keep it when it rejoins as a new member. That is the case if the
-    /// work has failed after its commit point. Work that the node's removal interrupted during the swap,
-    /// the restart or the verification is first marked as failed. The work of a hard fork (an update in
-    /// which all nodes must change version together) is never kept, because such a node may not act alone.
-    ///
-    /// The host never reports the kept failure. It serves to mark the installed binary as unverified: the
-    /// host then runs the data checks when it starts that binary, and does not use it as the target of a
-    /// later rollback.
-    fn interrupted(mut self) -> Option<Self> {
-        if let Phase::At(step @ (Step::Swapping | Step::Restarting | Step::Verifying)) = self.phase
-        {
-            let detail = "the node was removed during its restart".to_owned();
-            let answer = IntentResult::Failed {
-                step,
-                class: Class::Unreachable,
-                detail,
-            };
-            self.phase = Phase::Answered {
-                answer,
-                database: Database::default(),
-            };
-        }
-        self.intent.generation = Generation::default();
-        (self.has_failed_after_commit_point() && !self.intent.hard_fork).then_some(self)
-    }
-
     /// Returns the result, once the work has ended.
     pub const fn answer(&self) -> Option<&IntentResult> {
         match &self.phase {
@@ -396,6 +307,38 @@ impl Work {
 
     pub(super) const fn has_failed_after_commit_point(&self) -> bool {
         self.past_commit_point && matches!(self.answer(), Some(IntentResult::Failed { .. }))
+    }
+
+    /// Whether the work is a rollback, either within its plan or of a plan that has ended.
+    pub const fn is_rollback(&self) -> bool {
+        matches!(
+            self.intent.goal,
+            Goal::Rollback { .. }
+                | Goal::Update {
+                    is_rollback_plan: true,
+                    ..
+                }
+        )
+    }
+
+    /// Whether the work is the staging with which a rollback begins. It has no URL, because it uses a saved
+    /// binary. The only other staging without a URL is that of a plan that restarts the current binary.
+    pub(super) const fn stages_rollback(&self) -> bool {
+        matches!(self.intent.goal, Goal::Stage { url: None, .. }) && !self.intent.restart
+    }
+
+    /// Returns the hooks to run. A rollback runs none, so that a broken hook cannot block it.
+    pub fn hooks(&self) -> Vec<HookName> {
+        if self.is_rollback() {
+            Vec::new()
+        } else {
+            self.intent.hooks.clone()
+        }
+    }
+
+    /// Whether an operator has drained the node for maintenance.
+    pub fn is_drained(&self) -> bool {
+        self.phase == Phase::At(Step::Drained)
     }
 
     /// Returns the binary that an update or a rollback installs.

@@ -51,19 +51,25 @@
 //! |---|---|
 //! | `input`, `action` | The interface to the driver |
 //! | `ledger`, `memory` | Durable and volatile state |
+//! | `new_member` | What the ledger keeps when the host joins the cluster again |
+//! | `timing` | When the driver must next probe or wake up |
 //! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
 //! | `effect_results` | What a finished effect has changed |
 //! | `failure` | The class and the message with which work fails |
-//! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
+//! | `intents`, `permits` | When the host takes on new work, and when it may disrupt the database |
+//! | `probes`, `external_changes` | Health probes, and the changes by others that they reveal |
+//! | `reports`, `state_reports` | The outbox, and reports of the database's state between steps |
 //! | `rotation`, `binaries`, `contact` | Client traffic, the binaries on this host, contact with the cluster |
 //! | `part` | The substeps of each step, which the ledger stores so that work resumes after a crash |
-//! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
+//! | `accepted`, `staging`, `drain`, `back_up`, `swap`, `restart`, `verify`, `rejoin`, `soak` | The steps, in order |
+//! | `revert`, `cleanup` | The return to rotation of abandoned work, and of a node without work |
+//! | `export` | The export of secrets before a reboot, or before the restore of a database backup |
 //! | `health_streak`, `health_gate`, `exits`, `crash_loop` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `runs` | The record of the database's processes, and the crash counts |
 //! | `requested_stop` | An operator's stop of the database during a plan |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `exit_rollback` | A rollback that is postponed until the process exits, because a stop would lose its data |
-//! | `data_checks`, `data_loss`, `delivery` | The checks that protect client data, and the reporting of their results |
+//! | `data_checks`, `data_effect`, `data_loss`, `delivery` | The checks that protect client data, and the reporting of their results |
 //! | `fence` | How long the firewall makes clients wait, and a rollback's last start without that firewall |
 //! | `statements` | Whether clients' statements fail more often on the release |
 
@@ -75,39 +81,52 @@ pub(crate) mod ledger;
 pub(crate) mod memory;
 pub(crate) mod part;
 
+mod accepted;
+mod back_up;
 mod binaries;
+mod cleanup;
 mod contact;
 mod context;
 mod crash_loop;
 mod data_checks;
+mod data_effect;
 mod data_loss;
 mod delivery;
 mod drain;
 mod effect_results;
 mod exit_rollback;
 mod exits;
+mod export;
+mod external_changes;
 mod failure;
 mod fallback;
 mod fence;
 mod health_gate;
 mod health_streak;
+mod intents;
 mod isolation;
+mod new_member;
 mod permits;
 mod probes;
+mod rejoin;
 mod reports;
 mod requested_stop;
+mod restart;
 mod restore;
 mod revert;
 mod rotation;
 mod runs;
+mod soak;
 mod staging;
+mod state_reports;
 mod statements;
 mod swap;
+mod timing;
 mod verify;
 mod work;
 
 pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
-pub use data_checks::{DataEffect, DataOutcome, Protection};
+pub use data_effect::{DataEffect, DataOutcome, Protection};
 pub use input::{
     Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
     Input, ManagerStatus, Process,

@@ -1,11 +1,8 @@
-//! Updates the host state machine's view of the database from health probes.
+//! Updates the host state machine's view of the database from health probes, and interprets a probe for the
+//! other modules.
 //!
-//! The ledger records which process and binaries the host *expects*. This module reports any difference
-//! as an external change, and the module `isolation` decides whether to react. After an *effect* (one
-//! of the host's own operations, such as a restart), the module `effect_results` updates the
-//! expectation instead.
-//!
-//! The *work* is the update, rollback or drain that the host is carrying out, if any.
+//! A probe takes time, and may arrive after an effect has changed the database. Its start time (`at_ms`)
+//! therefore decides whether it still counts.
 
 use aegis_updates_model::base::limits::PROBE_AGE_MAX;
 use aegis_updates_model::fleet::observation::{Notice, Report};
@@ -14,8 +11,7 @@ use aegis_updates_model::plans::spec::Binary;
 
 use super::context::StepContext;
 use super::input::{HealthProbe, Process};
-use super::ledger::{KnownDatabase, Work};
-use super::{binaries, exits, reports, requested_stop};
+use super::{binaries, exits, external_changes, reports, requested_stop};
 
 /// Stores a probe result, and updates what depends on it: the record of the database's exits, the streak of
 /// consecutive good or bad probes, and the last binary that was seen healthy. Reports an external change if
@@ -36,7 +32,7 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     // While an effect runs, a change may be the host's own.
     if context.ledger.in_flight.is_none() {
         exits::record(context, &probe);
-        external_change = detect_external_change(context, &probe);
+        external_change = external_changes::detect(context, &probe);
     }
     let probe = context.memory.flag_crash_loop(probe);
     context.memory.health = context
@@ -59,89 +55,10 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
 /// Returns the binary that must be running for a probe to count as good. From the step `Verifying` on,
 /// that is the binary that the work installs. Before that step, any healthy binary counts.
 fn required_binary<'a>(context: &'a StepContext) -> Option<&'a Binary> {
-    let is_restarted = context.ledger.step() >= Some(Step::Verifying);
-    let work = context.work().filter(|_| is_restarted)?;
-    work.intent.goal.target_binary()
-}
-
-/// Describes, once, a change of the process, running binary or installed binary that this host
-/// did not make.
-fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
-    let changes = [
-        detect_restart(context, probe),
-        detect_other_running_binary(&context.ledger.expected, probe),
-        detect_other_installed_binary(context, probe),
-    ];
-    // Expect the new state from now on, so that each change is reported only once.
-    let expected = &mut context.ledger.expected;
-    expected.process = probe.process.or(expected.process);
-    expected.digest = probe.database.digest.or(expected.digest);
-    expected.installed = probe.database.installed.or(expected.installed);
-    let changes = Vec::from_iter(changes.into_iter().flatten());
-    (!changes.is_empty()).then(|| changes.join("; "))
-}
-
-/// Detects that the process has changed, and counts an unrequested restart for the detection of crash
-/// loops.
-///
-/// Returns a description of the restart as an external change, unless the restart is expected. It is
-/// expected if a process manager supervises the database, or if an operator has drained the node.
-fn detect_restart(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
-    let process = probe.process?;
-    let before = context.ledger.expected.process?;
-    if process.is_same_process(&before) {
+    if context.ledger.step()? < Step::Verifying {
         return None;
     }
-    let is_drained = context.work().is_some_and(Work::is_drained);
-    // An operator's restart through the process manager does not count towards a crash loop. The exception
-    // is a restart while the work is in one of its steps, because it interrupts the host's verification of
-    // the database.
-    let is_harmless_request = probe.manager.started_on_request && context.ledger.step().is_none();
-    if !(is_drained || is_harmless_request || context.ledger.is_stopped_on_request()) {
-        context.memory.record_restart(probe);
-    }
-    if process.supervised || is_drained {
-        return None;
-    }
-    Some(format!(
-        "the database was restarted (PID changed from {} to {})",
-        before.pid, process.pid
-    ))
-}
-
-/// Describes an unexpected change of the binary that the database's process runs.
-fn detect_other_running_binary(expected: &KnownDatabase, probe: &HealthProbe) -> Option<String> {
-    let running = probe.database.digest?;
-    let before = expected.digest?;
-    // After a crash, the process manager starts the installed binary. That is expected.
-    let is_supervised = probe.process.is_some_and(|process| process.supervised);
-    let is_installed = expected
-        .installed
-        .is_none_or(|installed| installed == running);
-    if running == before || (is_supervised && is_installed) {
-        return None;
-    }
-    Some(format!(
-        "the running binary changed from {} to {}",
-        before.short(),
-        running.short()
-    ))
-}
-
-/// Describes an unexpected change of the installed file. Also records in the ledger that this host did not
-/// install the new binary, so that `isolation` can replace it if the database is unhealthy.
-fn detect_other_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
-    let installed = probe.database.installed?;
-    let before = context.ledger.expected.installed?;
-    if installed == before {
-        return None;
-    }
-    context.ledger.binaries.external = Some(installed);
-    Some(format!(
-        "the installed binary changed from {} to {}",
-        before.short(),
-        installed.short()
-    ))
+    context.work()?.intent.goal.target_binary()
 }
 
 /// Returns the stored probe if it is recent enough to justify a disruptive step. Otherwise requests a
@@ -202,14 +119,15 @@ impl HealthProbe {
     /// Summarizes the probe for an error message.
     pub(crate) fn describe(&self) -> String {
         let reason = self.detail.as_deref().unwrap_or("no reason was given");
-        match &self.database {
-            _ if self.is_down() => format!("the database is not running ({reason})"),
-            _ if self.is_access_refused => format!("the database's health is unknown ({reason})"),
-            observed if observed.healthy => {
-                let version = observed.version.as_deref().unwrap_or("none");
-                format!("the database is healthy with version {version}")
-            }
-            _ => format!("the database is not healthy ({reason})"),
+        if self.is_down() {
+            format!("the database is not running ({reason})")
+        } else if self.is_access_refused {
+            format!("the database's health is unknown ({reason})")
+        } else if self.database.healthy {
+            let version = self.database.version.as_deref().unwrap_or("none");
+            format!("the database is healthy with version {version}")
+        } else {
+            format!("the database is not healthy ({reason})")
         }
     }
 }

@@ -1,18 +1,12 @@
 //! Sends the host's reports to the Raft log.
 //!
-//! Each report gets a sequence number, and includes the database's current state. It is stored in the
-//! outbox of the ledger (the host's durable state). Reports are sent one at a time, and each is repeated
-//! until `AppliedState`, this host's replica of the cluster state, shows its number. "The log rejects"
-//! below means that the cluster's state machine refuses to apply a report.
+//! Each report gets a sequence number, includes the database's current state, and waits in the ledger's
+//! *outbox*. Reports are sent one at a time, and each is repeated until the replicated state shows its
+//! number.
 //!
-//! - A *generation* is the number of one instruction from the leader, and the *work* is the host's
-//!   progress on that instruction. The log rejects a report once there is a newer generation than the
-//!   report's.
-//! - The *answer* is the report that ends the work (`Report::Finished`). The host repeats it if the
-//!   database's state changes afterwards, so that the leader stops counting a recovered node as
-//!   unavailable.
-//! - A *notice* reports an event that belongs to no work, such as a loss of data. An undelivered notice
-//!   is moved to the newest generation, so that the log accepts it.
+//! The log rejects a report of an older generation than the node's, so such a report is dropped. The
+//! exception is a *notice*, which reports an event that belongs to no work, such as a loss of data. An
+//! undelivered notice moves to the newest generation.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -23,7 +17,6 @@ use aegis_updates_model::fleet::observation::{
 };
 use aegis_updates_model::plans::data_policy::MODEL_NAME_MAX;
 use aegis_updates_model::plans::outlook::Outlook;
-use aegis_updates_model::plans::progress::Step;
 use serde::{Deserialize, Serialize};
 
 use super::action::Action;
@@ -33,8 +26,6 @@ use super::ledger::Phase;
 
 /// A commit takes milliseconds, so a report that is not applied within this time is presumed lost.
 const RESEND_INTERVAL: Millis = Millis(1_000);
-/// Changes that last less than this are not reported, so that flapping health cannot flood the log.
-const DEBOUNCE: Millis = Millis(1_000);
 /// The outbox's capacity. It fits the reports of a few generations, so only a host without a quorum exceeds
 /// it. The oldest notice or progress report (`Report::Entered`) is then dropped, but never a notice of lost
 /// data.
@@ -59,7 +50,7 @@ pub struct Reported {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ReportTimers {
     /// When the database's state first differed from the last report.
-    differs_since_ms: Option<u64>,
+    pub differs_since_ms: Option<u64>,
     last_sent: Option<Sent>,
 }
 
@@ -166,115 +157,31 @@ pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
     };
     work.since_ms = context.now.ms;
     work.progress.failure = None;
-    let is_committed = work.past_commit_point;
+    let used_restart_permit = work.past_commit_point;
     report(
         context,
         Report::Finished {
             outcome: answer,
-            used_restart_permit: is_committed,
+            used_restart_permit,
         },
     );
 }
 
-/// Reports a change in the database's state, by repeating the answer or with a notice. Does nothing while
-/// unfinished work is past its first step (staging, during which the node still serves), or is being undone
-/// (`Reverting`). The work's own progress reports then carry the state.
-pub(super) fn report_changes(context: &mut StepContext) {
-    // Nothing can be compared until the replicated state and a probe have both arrived.
-    if context.memory.applied.is_none() || context.memory.probe.is_none() {
-        return;
+pub(super) fn newest_known_generation(context: &StepContext) -> Generation {
+    let accepted = context.ledger.newest_generation;
+    match &context.memory.applied {
+        Some(applied) => applied.generation.max(accepted),
+        None => accepted,
     }
-    // If the newest generation's work has ended, its answer carries the change.
-    let answered = match context.work().map(|work| &work.phase) {
-        Some(Phase::At(step)) if *step != Step::Staging => return,
-        Some(Phase::Reverting(_)) => return,
-        Some(Phase::Answered { answer, database }) if is_newest_generation(context) => {
-            Some((answer.clone(), database.clone()))
-        }
-        _ => None,
-    };
-    let (answer, state_in_answer) = answered.unzip();
-    if !is_change_due(context, state_in_answer) {
-        return;
-    }
-    match answer {
-        Some(answer) => repeat_answer(context, answer),
-        None => report(context, Report::Noticed(Notice::Changed)),
-    }
-}
-
-/// Whether the database's state has differed from the reported one for `DEBOUNCE`. Starts or clears the
-/// timer that measures this. If no state is recorded as reported, a report is due immediately.
-fn is_change_due(context: &mut StepContext, state_in_answer: Option<Database>) -> bool {
-    let current = database(context);
-    // The cluster keeps the database state from the newest report, which may be a notice that was sent
-    // after the answer. The state in the answer and the state in the newest report can therefore differ,
-    // and a difference from either one counts as a change.
-    let reported = [
-        state_in_answer.as_ref(),
-        context.ledger.reports.database.as_ref(),
-    ];
-    let is_first_report = reported.iter().all(Option::is_none);
-    let has_changed = reported.into_iter().flatten().any(|it| *it != current);
-    let timers = &mut context.memory.reports;
-    if !is_first_report && !has_changed {
-        timers.differs_since_ms = None;
-        return false;
-    }
-    let since_ms = *timers.differs_since_ms.get_or_insert(context.now.ms);
-    is_first_report || context.elapsed(since_ms) >= DEBOUNCE.0
-}
-
-/// Reports the answer again with the database's current state and a new sequence number. It replaces an
-/// earlier report of the answer that is still in the outbox. If that report is already in transit, its
-/// lower number keeps it from overwriting the new one.
-fn repeat_answer(context: &mut StepContext, answer: IntentResult) {
-    let current = database(context);
-    let Some(work) = &mut context.ledger.work else {
-        return;
-    };
-    let generation = work.intent.generation;
-    let is_committed = work.past_commit_point;
-    work.phase = Phase::Answered {
-        answer: answer.clone(),
-        database: current,
-    };
-    let is_copy = |pending: &Observation| {
-        pending.generation == generation && matches!(pending.report, Report::Finished { .. })
-    };
-    let copy = context.ledger.outbox.iter().find(|it| is_copy(it));
-    let outlook = copy.and_then(|it| it.outlook);
-    context.ledger.outbox.retain(|it| !is_copy(it));
-    report(
-        context,
-        Report::Finished {
-            outcome: answer,
-            used_restart_permit: is_committed,
-        },
-    );
-    attach_outlook(context, outlook);
-}
-
-/// Whether the work belongs to the newest generation. The log rejects an answer to any other.
-fn is_newest_generation(context: &StepContext) -> bool {
-    context
-        .work()
-        .is_some_and(|work| work.intent.generation == newest_known_generation(context))
-}
-
-fn newest_known_generation(context: &StepContext) -> Generation {
-    let applied = context.memory.applied.as_ref();
-    applied
-        .map_or(context.ledger.newest_generation, |applied| {
-            applied.generation
-        })
-        .max(context.ledger.newest_generation)
 }
 
 /// Sends the oldest pending report. Only one is sent at a time, because the log would reject a
 /// report as a duplicate if a later one overtook it.
 pub(super) fn send_reports(context: &mut StepContext) {
-    let (Some(_), Some(oldest)) = (&context.memory.applied, context.ledger.outbox.first()) else {
+    if context.memory.applied.is_none() {
+        return;
+    }
+    let Some(oldest) = context.ledger.outbox.first() else {
         return;
     };
     let sequence = oldest.sequence;
@@ -319,23 +226,10 @@ pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
 ///   plan.
 /// - The report is a loss of data, which the operator must not miss.
 pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) {
-    let applied = context.memory.applied.clone();
+    let applied = context.memory.applied.as_ref();
     context.ledger.outbox.retain(|pending| {
-        let is_awaited = applied.as_ref().is_some_and(|applied| {
-            applied.generation == pending.generation
-                && applied.intent.is_some()
-                && applied.result.is_none()
-        });
-        let is_essential = matches!(
-            pending.report,
-            Report::Preflight { .. }
-                | Report::Stopped
-                | Report::Statements(_)
-                | Report::SteppedAside
-                | Report::Finished { .. }
-        );
         let is_kept =
-            pending.sequence != sequence || (is_essential && is_awaited) || is_loss(pending);
+            pending.sequence != sequence || is_awaited(pending, applied) || is_loss(pending);
         // As in `prune_outbox`, make `report_changes` send the database's state from a dropped answer
         // again.
         if !is_kept && matches!(pending.report, Report::Finished { .. }) {
@@ -343,4 +237,23 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
         }
         is_kept
     });
+}
+
+/// Whether the plan cannot continue without `pending`: its intent has no result yet, and the report is more
+/// than progress or a note.
+fn is_awaited(pending: &Observation, applied: Option<&AppliedState>) -> bool {
+    let is_intent_open = applied.is_some_and(|applied| {
+        applied.generation == pending.generation
+            && applied.intent.is_some()
+            && applied.result.is_none()
+    });
+    let is_essential = matches!(
+        pending.report,
+        Report::Preflight { .. }
+            | Report::Stopped
+            | Report::Statements(_)
+            | Report::SteppedAside
+            | Report::Finished { .. }
+    );
+    is_intent_open && is_essential
 }

@@ -26,7 +26,7 @@ use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
 use super::part::{Part, RestorePart, UndoPart};
 use super::{
-    data_checks, data_loss, exit_rollback, fallback, isolation, probes, reports, revert, swap,
+    cleanup, data_checks, data_loss, exit_rollback, fallback, isolation, probes, reports, restart,
 };
 
 /// The state of a recovery that is kept only in memory. `IsolatedRecovery`, in the ledger, is its durable
@@ -59,6 +59,11 @@ impl Default for RestoreStage {
     fn default() -> Self {
         Self::Unchecked { previous: None }
     }
+}
+
+/// Whether the delay after a postponed attempt at recovery has passed.
+pub(super) const fn is_retry_due(context: &StepContext) -> bool {
+    context.now.ms >= context.memory.recovery.retry_at_ms
 }
 
 /// Starts a restore of the binary `digest`. There is nothing to restore if `digest` is `None`, if that
@@ -105,7 +110,7 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
     let effect = match part {
         // The data checks run before the first part.
         RestorePart::Prepare if context.memory.recovery.stage != RestoreStage::Allowed => {
-            let deadlines = revert::deadlines(context);
+            let deadlines = context.deadlines();
             let task = DataTask {
                 start_timeout: deadlines.verify,
                 stop_timeout: deadlines.stop,
@@ -116,10 +121,10 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
         RestorePart::Prepare => prepare_effect(context, digest, BinarySource::Backup),
         RestorePart::Swap => swap_effect(context, digest),
         RestorePart::Stop => Effect::Stop {
-            timeout: revert::deadlines(context).stop,
+            timeout: context.deadlines().stop,
             stays_down: false,
         },
-        RestorePart::Start => swap::unplanned_start(context, digest),
+        RestorePart::Start => restart::unplanned_start(context, digest),
     };
     context.run_effect(EffectOwner::IsolatedRecovery, effect)
 }
@@ -166,7 +171,7 @@ pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Di
 /// ledger.
 fn prepare_effect(context: &mut StepContext, digest: Digest, from: BinarySource) -> Effect {
     context.ledger.binaries.prepared = Some(digest);
-    let timeout = revert::deadlines(context).backup;
+    let timeout = context.deadlines().backup;
     Effect::Prepare {
         digest,
         from,
@@ -202,9 +207,10 @@ pub(super) fn handle_recovery_result(
             // If reinstalling the running binary fails, end the recovery. Either its process has exited,
             // and there is no running binary left to copy, or the process still runs, and `status` shows
             // the operator that the installed and running binaries differ.
-            context.ledger.recovery = result
-                .is_ok()
-                .then_some(IsolatedRecovery::Undoing { part, digest });
+            context.ledger.recovery = match result {
+                Ok(_) => Some(IsolatedRecovery::Undoing { part, digest }),
+                Err(_) => None,
+            };
         }
         // No restore is in progress, so the effect was a plain start of the installed binary.
         _ => {
@@ -272,7 +278,7 @@ fn handle_restore_failure(
 /// act on the leader's intents until the retry.
 const fn postpone_restore(context: &mut StepContext) {
     let attempt = &mut context.memory.recovery;
-    attempt.retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
+    attempt.retry_at_ms = context.now.ms.saturating_add(cleanup::RECHECK_INTERVAL.0);
     if let RestoreStage::Unchecked { previous } = attempt.stage {
         context.ledger.recovery = previous;
     }

@@ -5,9 +5,8 @@
 //! 2. *Fetch* downloads and verifies the new binary (the *target*).
 //! 3. *Rehearse* tries the target on a copy of the data, if the plan has data checks.
 //!
-//! `Work` is the ledger's record of the intent that the host is carrying out. Staging does not disrupt the
-//! database, so it needs no permit from the leader. A successful staging ends with `revert_and_answer`,
-//! which leaves the node in rotation and reports the result to the cluster.
+//! Staging does not disrupt the database, so it needs no permit. Even a successful staging ends with
+//! `revert_and_answer`, which leaves the node in rotation and reports the result.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -35,12 +34,13 @@ const BACKOFF_MAX: Millis = Millis(60_000);
 impl super::Ledger {
     /// Whether staging has reached its last part, the rehearsal.
     pub fn is_rehearsing(&self) -> bool {
-        let work = self
-            .work
-            .as_ref()
-            .filter(|work| StagingPart::from(work.progress.part) == StagingPart::Rehearse);
-        let policy = work.and_then(|work| work.intent.checked_policy());
-        self.step() == Some(Step::Staging) && policy.is_some_and(|it| !it.skip_rehearsal)
+        let Some(work) = &self.work else {
+            return false;
+        };
+        let policy = work.intent.checked_policy();
+        self.step() == Some(Step::Staging)
+            && StagingPart::from(work.progress.part) == StagingPart::Rehearse
+            && policy.is_some_and(|it| !it.skip_rehearsal)
     }
 }
 
@@ -109,19 +109,7 @@ fn preflight(
     if let Some(flow) = fallback::refuse_old_version(context, work, Step::Staging, target) {
         return flow;
     }
-    // Choose the rollback target. Normally that is the running binary, if it is healthy. But if the data
-    // has not been checked since the last restart, that binary may have lost data, so prefer the last
-    // binary known to be good.
-    let (healthy, last_good) = (
-        probe.healthy_binary(),
-        context.ledger.binaries.last_good.clone(),
-    );
-    let rollback_target = if data_checks::is_comparison_due(context) {
-        last_good.or(healthy)
-    } else {
-        healthy.or(last_good)
-    };
-    let Some(rollback_target) = rollback_target else {
+    let Some(rollback_target) = choose_rollback_target(context, probe) else {
         let detail = format!(
             "no binary to roll back to: {} and has never been seen healthy",
             probe.describe()
@@ -130,6 +118,19 @@ fn preflight(
     };
     reports::report(context, Report::Preflight { rollback_target });
     choose_next_part(context, work, probe, target)
+}
+
+/// Returns the binary that a rollback would return to, which is normally the running one if it is healthy.
+/// If the data has not been checked since the last restart, that binary may have lost data, so the last
+/// good binary comes first.
+fn choose_rollback_target(context: &StepContext, probe: &HealthProbe) -> Option<Binary> {
+    let healthy = probe.healthy_binary();
+    let last_good = context.ledger.binaries.last_good.clone();
+    if data_checks::is_comparison_due(context) {
+        last_good.or(healthy)
+    } else {
+        healthy.or(last_good)
+    }
 }
 
 fn refuse(context: &mut StepContext, detail: String) -> Flow {
@@ -155,11 +156,8 @@ fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> O
         ));
     }
     // Do not restart a database that an operator has stopped. A rollback is exempt, because the failed plan
-    // may have caused the stop. A rollback has no download URL. The only other intent without one is a
-    // restart of the current binary (`intent.restart`).
-    let is_rollback =
-        matches!(work.intent.goal, Goal::Stage { url: None, .. }) && !work.intent.restart;
-    if manager.stopped_by_operator && probe.is_down() && !is_rollback {
+    // may have caused the stop.
+    if manager.stopped_by_operator && probe.is_down() && !work.stages_rollback() {
         return Some(format!(
             "the database was stopped through {}; start it there, or exclude this node from the plan",
             manager.name
@@ -169,8 +167,10 @@ fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> O
     if let Some(error) = &manager.query_error {
         return Some(error.clone());
     }
-    let drift = manager.drift.as_ref().filter(|_| !allow_drift)?;
-    Some(format!("{drift}; fix this or add `--allow-drift`"))
+    match &manager.drift {
+        Some(drift) if !allow_drift => Some(format!("{drift}; fix this or add `--allow-drift`")),
+        _ => None,
+    }
 }
 
 /// Continues after the preflight checks with the download, or with the rehearsal if no download is
@@ -187,8 +187,7 @@ fn choose_next_part(
     // other is a node that runs the target already, but whose data has not been checked since that start.
     let is_unverified_target = probe.serves(target) && data_checks::is_comparison_due(context);
     if work.intent.restart || is_unverified_target {
-        context.update_work(|work| work.progress.part = StagingPart::Rehearse.into());
-        return Flow::Continue;
+        return context.skip_to(StagingPart::Rehearse);
     }
     if probe.serves(target) {
         return revert::revert_and_answer(context, IntentResult::AlreadyOnTarget);
@@ -202,8 +201,7 @@ fn choose_next_part(
         );
         return failure::fail(context, Step::Staging, Class::VersionMismatch, detail);
     }
-    context.update_work(|work| work.progress.part = StagingPart::Fetch.into());
-    Flow::Continue
+    context.skip_to(StagingPart::Fetch)
 }
 
 /// Downloads the target. A rollback has no URL, and instead checks that this host still has that binary.
@@ -222,10 +220,8 @@ fn fetch(
         .saturating_sub(context.elapsed(work.since_ms));
     if let Some(failure) = &work.progress.failure {
         let is_transient = matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
-        if !is_transient
-            || work.progress.failed_attempts > deadlines.staging_retries
-            || remaining_ms == 0
-        {
+        let has_retries = work.progress.failed_attempts <= deadlines.staging_retries;
+        if !is_transient || !has_retries || remaining_ms == 0 {
             return fail_staging(context, failure);
         }
         let backoff = Millis(backoff_ms(context, work));

@@ -4,8 +4,7 @@
 //! statements whenever `Host::wants_statements` is true. The differences between readings form a
 //! *history*. During an update:
 //!
-//! 1. The history up to the swap of the binary becomes the *baseline*. The ledger stores it in the
-//!    *work*, the host's progress on this update.
+//! 1. The history up to the swap of the binary becomes the *baseline*. The ledger stores it.
 //! 2. After the restart comes the *soak*, the time for which the updated node must stay healthy. The
 //!    history is cleared when the soak begins. That leaves out the statements of the *replay*, in which
 //!    the host applies the writes that peers sent during the restart.
@@ -14,7 +13,7 @@
 //!
 //! A plan can update a few nodes first, its *canaries*, and wait before it updates the others. A canary
 //! stays under watch after its soak, and gets a second judgement when its failures rise or the plan moves
-//! on. A `Generation` identifies one update of this node.
+//! on.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -149,7 +148,8 @@ impl Tracker {
 impl Host {
     /// Whether the driver should read the counters now, and pass them as `Input::Statements`.
     pub fn wants_statements(&self, now_ms: u64) -> bool {
-        let (tracker, probe) = (&self.memory.statements, self.memory.probe.as_ref());
+        let tracker = &self.memory.statements;
+        let probe = self.memory.probe.as_ref();
         let interval = if tracker.awaits_reading(now_ms) {
             RETRY_INTERVAL
         } else if watch(&self.memory) == Watch::Off {
@@ -271,7 +271,8 @@ pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
     let Some(baseline) = work.statement_baseline else {
         return true;
     };
-    let (generation, now_ms) = (work.intent.generation, context.now.ms);
+    let generation = work.intent.generation;
+    let now_ms = context.now.ms;
     let watch = watch(context.memory);
     // A restarted daemon that has not loaded the cluster state yet cannot tell whether the plan wants a
     // judgement, so it reports one.
