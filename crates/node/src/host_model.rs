@@ -122,7 +122,7 @@ impl<P: ModelProcess> HostModel<P> {
             Effect::Undrain => self.drained = false,
             Effect::BackUp { digest, .. } => self.back_up(digest)?,
             Effect::Prepare { digest, from, .. } => self.prepare(digest, from)?,
-            Effect::RemovePrepared => (self.prepared, self.verified) = (None, false),
+            Effect::RemovePrepared => self.clear_prepared(),
             Effect::Swap {
                 digest,
                 not_after_ms,
@@ -134,7 +134,8 @@ impl<P: ModelProcess> HostModel<P> {
             Effect::SetStartLock { is_locked } => self.locked = is_locked,
             Effect::Stop { .. } => self.supervised = false,
             Effect::Start { digest, .. } => {
-                (self.locked, self.supervised) = (false, true);
+                self.locked = false;
+                self.supervised = true;
                 if self.running.is_none() && self.installed != digest {
                     return Err(Failure::new(Permanent, "another binary is installed"));
                 }
@@ -154,19 +155,23 @@ impl<P: ModelProcess> HostModel<P> {
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn finish(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
         match *effect {
-            Effect::Start { digest, .. } => match self.running.as_ref().zip(self.identity()) {
-                None => Err(Failure::new(Transient, "the process exited immediately")),
-                Some((running, _)) if running.is_stopping() => {
-                    Err(Failure::new(TimedOut, "the database is still stopping"))
-                }
-                Some((running, _)) if running.digest() != digest => {
-                    Err(Failure::new(Permanent, "another binary is running"))
-                }
-                Some((_, process)) => Ok(EffectOutput::Started { process, digest }),
-            },
+            Effect::Start { digest, .. } => self.finish_start(digest),
             Effect::AskPeers { .. } => Ok(EffectOutput::Peers(BTreeMap::new())),
             _ => Ok(EffectOutput::Nothing),
         }
+    }
+
+    fn finish_start(&self, digest: Digest) -> Result<EffectOutput, Failure> {
+        let (Some(running), Some(process)) = (&self.running, self.identity()) else {
+            return Err(Failure::new(Transient, "the process exited immediately"));
+        };
+        if running.is_stopping() {
+            return Err(Failure::new(TimedOut, "the database is still stopping"));
+        }
+        if running.digest() != digest {
+            return Err(Failure::new(Permanent, "another binary is running"));
+        }
+        Ok(EffectOutput::Started { process, digest })
     }
 
     #[cfg_attr(feature = "testing", visibility::make(pub))]
@@ -239,7 +244,8 @@ impl<P: ModelProcess> HostModel<P> {
                 return Err(Failure::new(Permanent, "the copy has another digest"));
             }
         }
-        (self.prepared, self.verified) = (Some(digest), true);
+        self.prepared = Some(digest);
+        self.verified = true;
         Ok(())
     }
 
@@ -251,7 +257,8 @@ impl<P: ModelProcess> HostModel<P> {
     /// without a change.
     fn swap(&mut self, digest: Digest, is_expired: bool, locked: bool) -> Result<(), Failure> {
         let is_prepared = self.prepared == Some(digest);
-        if self.installed == digest && !(is_prepared && self.verified) {
+        let has_verified_file = is_prepared && self.verified;
+        if self.installed == digest && !has_verified_file {
             return Ok(());
         }
         self.verified = is_prepared;
@@ -263,8 +270,14 @@ impl<P: ModelProcess> HostModel<P> {
             let detail = "the restart permit expired before the binary was replaced";
             return Err(Failure::new(LeaseExpired, detail));
         }
-        (self.installed, self.locked) = (digest, locked);
-        (self.prepared, self.verified) = (None, false);
+        self.installed = digest;
+        self.locked = locked;
+        self.clear_prepared();
         Ok(())
+    }
+
+    fn clear_prepared(&mut self) {
+        self.prepared = None;
+        self.verified = false;
     }
 }

@@ -43,19 +43,19 @@ pub fn must_hold(peers: &[PeerData], is_held: bool) -> bool {
 /// with the newest data. `can_lead` only breaks a tie, because promoting an eligible peer with older data
 /// would lose writes. Returns `None` if no peer is known to have data.
 pub fn successor(peers: &[PeerData]) -> Option<usize> {
-    let ranked = peers
-        .iter()
-        .enumerate()
-        .filter_map(|(index, peer)| match peer {
-            PeerData::Present {
-                is_leader,
-                offset,
-                can_lead,
-            } => Some(((is_leader, offset, can_lead), index)),
-            _ => None,
-        });
     // The tuples are compared field by field, and `true` ranks above `false`.
-    ranked.max().map(|(_, index)| index)
+    let mut ranked = Vec::new();
+    for (index, peer) in peers.iter().enumerate() {
+        if let PeerData::Present {
+            is_leader,
+            offset,
+            can_lead,
+        } = peer
+        {
+            ranked.push((is_leader, offset, can_lead, index));
+        }
+    }
+    ranked.into_iter().max().map(|(.., index)| index)
 }
 
 #[cfg(test)]

@@ -122,9 +122,14 @@ impl Sharer {
     /// downgrade, because the file's newer version stays safe to start, and if the node's configuration
     /// cannot start the shared file.
     pub fn expect_start(&mut self, target: &Binary) -> bool {
-        let is_up_to_target = |it: &Binary| is_below(&it.version, &target.version) || it == target;
+        let is_no_downgrade_from =
+            |it: &Binary| is_below(&it.version, &target.version) || it == target;
         let must_follow = self.access == Access::Direct
-            && self.history.settled.as_ref().is_none_or(is_up_to_target);
+            && self
+                .history
+                .settled
+                .as_ref()
+                .is_none_or(is_no_downgrade_from);
         if must_follow {
             self.history.settle(target.clone());
         }
@@ -143,21 +148,26 @@ impl Sharer {
     /// Returns `None` during a plan. The plan already reports the unresponsive daemon, and may be
     /// installing the same binary again.
     pub fn awaits_report_of<'a>(&self, file: Digest, sharers: &'a Sharers) -> Option<&'a NodeName> {
-        let node = first_unresponsive(sharers)?;
-        let is_still_needed = highest(file, sharers)?.digest == file;
-        (self.is_exposed_to(file) && !is_still_needed && !self.is_in_plan).then_some(node)
+        let wants_other_binary = highest(file, sharers).is_some_and(|it| it.digest != file);
+        if self.is_exposed_to(file) && wants_other_binary && !self.is_in_plan {
+            first_unresponsive(sharers)
+        } else {
+            None
+        }
     }
 
     /// If the file still holds a binary that this node has rolled back, returns the nodes that keep it
     /// there: those that need that binary, and that no plan is about to change.
     pub fn held_back_by<'a>(&self, file: Digest, sharers: &'a Sharers) -> Vec<&'a NodeName> {
+        if !self.is_exposed_to(file) {
+            return Vec::new();
+        }
         let mut nodes = Vec::new();
         for (node, report) in sharers {
             if let Some(sharer) = report
                 && let Some(needed) = &sharer.history.settled
                 && needed.digest == file
                 && !sharer.is_in_plan
-                && self.is_exposed_to(file)
             {
                 nodes.push(node);
             }

@@ -4,9 +4,7 @@
 //! Aegis forgets the secrets in its vault when it restarts. The host therefore *exports* them to an
 //! encrypted file before a stop, and *imports* them into the next process.
 //!
-//! - The *holder* is the database process that has the secrets, and whose exit loses them.
-//! - The *carry* is the host's record of the holder, the export, and any import that is due.
-//! - A *plan* is an operation on the cluster, such as a rolling update or the drain of a node.
+//! The stored `Carry` records the holder, the export, and any import that is due.
 //!
 //! Aegis writes the vault to files at each change, but only some versions and configurations load those
 //! files at the next start. Their modification time shows whether a process has stored or changed a secret.
@@ -97,17 +95,17 @@ pub enum CarryStep {
 /// Returns the next step. The first condition that applies decides.
 pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
     let has_holder_exited = carry.holder().is_some() && !facts.is_holder_running;
+    let has_unreported_losses = !carry.losses().is_empty();
     // The carry is in doubt if an exited holder may have had secrets that the export lacks.
-    let is_owed = carry.is_import_due() || carry.is_in_doubt();
+    let awaits_import = carry.is_import_due() || carry.is_in_doubt();
     // A drained node needs a current export even if it has none yet, because its host may reboot.
     let keeps_export = facts.plan == PlanActivity::DrainsNode
         || (facts.needs_export() && !carry.export().is_empty());
     if facts.is_stop_pending {
         CarryStep::Wait
-    // `losses` are the losses of data that the host has found, but has not reported yet.
-    } else if has_holder_exited || !carry.losses().is_empty() {
+    } else if has_holder_exited || has_unreported_losses {
         CarryStep::Recover
-    } else if is_owed || carry.holder().is_none() {
+    } else if awaits_import || carry.holder().is_none() {
         CarryStep::Import
     } else if keeps_export && facts.has_vault_changed {
         CarryStep::RenewExport

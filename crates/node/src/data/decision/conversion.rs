@@ -1,14 +1,11 @@
-//! Decides whether a *model* (a kind of data) can be converted for an older binary that cannot read its
-//! files. A rollback or a downgrade then keeps the model, instead of losing it or its latest changes.
+//! Decides whether a model can be converted for an older binary that cannot read its files. A rollback or a
+//! downgrade then keeps the model, instead of losing it or its latest changes.
 //!
-//! 1. The *writer*, the binary that wrote the files, exports the model in a form that every version
-//!    reads. The export is stored as a copy of the data that holds only this model.
+//! 1. The writer exports the model in a form that every version reads. The export is stored as a copy that
+//!    holds only this model.
 //! 2. The export must contain every record that the node should hold.
-//! 3. The *target*, the older binary, runs on a scratch copy of the export (a *trial*). If it reads the
-//!    same IDs and values, the conversion is *proven*.
-//!
-//! A `Reading` is what one binary read: its record counts, and hashes of the records. `Facts::counted`
-//! is the reading of the live database, if that could be counted.
+//! 3. The target runs on the export in a trial. If it reads the same IDs and values, the conversion is
+//!    *proven*.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -110,10 +107,9 @@ fn ask_for_proof(facts: &Facts, model: &str, export: &Converted) -> Result<Outco
 /// Whether the export contains all that the node should hold. The export replaces the model's files, so any
 /// record that the writer has failed to read from them would be lost for good.
 fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, Stop> {
-    // In the `Exposed` situation, the writer may have served clients without passing the data checks, so a
-    // loss of records could be undetected. Its export must then have at least the counts of the last
-    // verified reading. Even that proves nothing if the model is known to have lost records in this attempt
-    // at the restart (`missing`) or an earlier one (`suspect`), because new records can make up the count.
+    // The writer is unverified and may have served clients, so a loss of records could be undetected. Its
+    // export must have at least the counts of the last verified reading. Even that proves nothing if the
+    // model is known to have lost records, because new records can make up the count.
     if let Situation::Exposed { missing, suspect } = &facts.situation {
         let was_lacking = missing.iter().any(|loss| loss.model == model) || suspect.contains(model);
         let verified = facts.earlier.as_ref();
@@ -127,14 +123,14 @@ fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, S
     if facts.counted().is_none() && !exported.has_records(model) {
         return Ok(false);
     }
-    reads_all_files(facts, model, facts.counted().unwrap_or(exported))
+    has_read_every_file(facts, model, facts.counted().unwrap_or(exported))
 }
 
 /// Whether the writer has read every file of the model, according to its reading `writer`.
 ///
 /// An unread file is tolerated if the target cannot read it either in the copy from before the update. The
 /// update did not make such a file unreadable, and the conversion leaves it as it is.
-fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool, Stop> {
+fn has_read_every_file(facts: &Facts, model: &str, writer: &Reading) -> Result<bool, Stop> {
     // `Reading::reads_all_files` tolerates the files that are also unread in its second argument. Try an
     // empty reading first, which tolerates none, because the target's reading costs a trial.
     if writer.reads_all_files(model, &Reading::default()) {

@@ -11,7 +11,8 @@
 //! - `WholeDirectory`: the copy that `roll --back-up-data` makes. A rollback restores all of it.
 //! - `Replaced`: the files as they were just before a restore overwrote them.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, Retained};
@@ -37,44 +38,55 @@ pub(crate) struct Reachable {
 /// - The newest `Replaced` copy, with which an operator can undo the last restore.
 /// - The newest `BeforeUpdate` copy that the running binary wrote. An operator can restore it with
 ///   `restart --restore-copy`.
-/// - The copies that a rollback may need, unless the update was irreversible. They belong to the rollback
-///   target, and to the `BINARIES_KEPT` latest binaries other than the running one. Each of those binaries
-///   keeps its newest `WholeDirectory` copy and its newest other copy (normally `BeforeUpdate`).
+/// - The copies that a rollback may need.
 pub(crate) fn unusable(
     copies: &[CopyInfo],
     reachable: Reachable,
     retained: &Retained,
 ) -> Vec<CopyId> {
     let mut copies: Vec<&CopyInfo> = copies.iter().collect();
-    copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
+    copies.sort_by_key(|copy| Reverse(copy.age_order()));
     let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);
     let newest_of_running = copies
         .iter()
         .find(|copy| copy.kind == CopyKind::BeforeUpdate && copy.binary == Some(reachable.running));
-    // One entry for each copy that is kept for a rollback so far: the binary that wrote it, and whether it
-    // is a `WholeDirectory` copy.
-    let mut kept: BTreeSet<(Digest, bool)> = BTreeSet::new();
-    let mut unusable = Vec::new();
-    for copy in &copies {
-        let is_usable = match (copy.kind, copy.binary) {
-            (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
-            (kind, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
-                let kept_binaries = BTreeSet::from_iter(kept.iter().map(|(binary, _)| *binary));
-                let is_wanted = kept_binaries.len() < BINARIES_KEPT
-                    || kept_binaries.contains(&binary)
-                    || reachable.rollback_target == Some(binary);
-                // `insert` returns false if a newer copy with the same entry is already kept.
-                is_wanted && kept.insert((binary, kind == CopyKind::WholeDirectory))
-            }
-            // No rollback can use this copy: the running binary wrote it, the update was irreversible, or
-            // its binary is unknown. Of these copies, keep only the running binary's newest.
-            _ => newest_of_running.is_some_and(|newest| newest.id == copy.id),
+
+    let mut kept = needed_for_rollback(&copies, reachable);
+    kept.extend(retained.keys());
+    kept.extend(newest_replaced.map(|copy| &copy.id));
+    kept.extend(newest_of_running.map(|copy| &copy.id));
+    let ids = copies.iter().map(|copy| &copy.id);
+    ids.filter(|id| !kept.contains(id)).cloned().collect()
+}
+
+/// Returns the copies that a rollback may need. They belong to the rollback target, and to the
+/// `BINARIES_KEPT` latest binaries other than the running one. Each of those binaries keeps its newest
+/// `WholeDirectory` copy and its newest other copy (normally `BeforeUpdate`).
+fn needed_for_rollback<'a>(
+    newest_first: &[&'a CopyInfo],
+    reachable: Reachable,
+) -> BTreeSet<&'a CopyId> {
+    if reachable.is_irreversible {
+        return BTreeSet::new();
+    }
+    let mut binaries = BTreeSet::new();
+    let mut newest = BTreeMap::new();
+    for copy in newest_first {
+        let Some(binary) = copy.binary else {
+            continue;
         };
-        if !is_usable && !retained.contains_key(&copy.id) {
-            unusable.push(copy.id.clone());
+        if copy.kind == CopyKind::Replaced || binary == reachable.running {
+            continue;
+        }
+        if binaries.len() < BINARIES_KEPT || reachable.rollback_target == Some(binary) {
+            binaries.insert(binary);
+        }
+        if binaries.contains(&binary) {
+            let is_whole = copy.kind == CopyKind::WholeDirectory;
+            newest.entry((binary, is_whole)).or_insert(&copy.id);
         }
     }
-    unusable
+    newest.into_values().collect()
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
 //! Chooses the data checks that a host performs between planned restarts, so that it notices a loss
 //! from a crash or from a restart by hand.
 //!
-//! A *run* is one process of the database, and a *reading* is a count of its records for each *model*
-//! (kind of data, such as `sql`). The host *follows* a run by keeping a recent reading of it. If the run
-//! exits, the host compares the next run with that reading. `Records` is the stored state of the data
-//! checks, and its `crash_watch` holds the followed run and its reading.
+//! The host *follows* a run by keeping a recent reading of it, in `Records::crash_watch`. If the run exits,
+//! the host compares the next run with that reading.
 //!
 //! A plan that restarts the node verifies the new run's data, and the host follows that run from then on. A
 //! plan is *open* while it is active, and while it has left this node unhealthy. A host that does not
@@ -98,7 +96,7 @@ fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     let is_plan_open = facts.plan != PlanActivity::Idle || facts.is_node_failing;
     let is_serving = facts.serving.is_some();
     let Some(watch) = records.crash_watch() else {
-        // No run is followed yet. `is_uncountable` means that the database has no API to count its records.
+        // `is_uncountable` means that the database has no API to count its records.
         let can_follow = is_serving && facts.knows_files && !records.is_uncountable();
         return (can_follow && !is_plan_open).then_some(FollowUp::BeginFollowing);
     };

@@ -1,11 +1,7 @@
 //! Proposes how to start the database in an update or a plain restart, and lists the data that the start
-//! would lose. The caller permits it only with the operator's *consent* (`--accept-loss`) to each loss.
+//! would lose. The host decides twice: in the rehearsal while the node serves, and after the drain.
 //!
-//! The evidence comes from a *trial*, which runs the *target* (the binary to start) on a scratch copy of
-//! the data. The host decides twice: in the *rehearsal* while the node serves, and after the drain.
-//!
-//! A *conversion* rewrites a *model* (a kind of data) in a form that an older binary reads. A start may
-//! need one in two cases:
+//! A *conversion* rewrites a model in a form that an older binary reads. A start may need one in two cases:
 //!
 //! - The start is a downgrade.
 //! - An earlier attempt at this restart converted data, and then failed its checks. The host restores the
@@ -31,24 +27,24 @@ use crate::data::evidence::{self, Evidence, Facts, Situation, Stop, lost_with_pr
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     // What earlier attempts at this restart have lost.
     let known_losses = merge(facts.situation.missing(), lost_in_last_attempt(facts));
-    let rehearsal_applies = is_rehearsed(facts) && known_losses.is_empty() && !may_convert(facts);
+    let rehearsal_applies =
+        rehearsal_covers_memory(facts) && known_losses.is_empty() && !may_convert(facts);
     let missing_consent = consent_to_drop_conversion(facts);
     let may_skip_trial = facts.task.policy.skip_rehearsal && missing_consent.is_none();
     if rehearsal_applies || may_skip_trial {
         return Ok(keep_files(known_losses));
     }
-    match (evidence::gather(facts), missing_consent) {
-        (Ok(evidence), _) => after_trial(facts, evidence, known_losses),
-        // The trial could not run. The usual refusal, `NotRehearsed`, advises `--skip-rehearsal`, but here
-        // that option also needs `--accept-loss`. Return a refusal that advises both options. The exception
-        // is if another trial has already suggested a loss (`has_seen_shortfall`): skipping the rehearsal
-        // is then bad advice, so the next arm passes the original refusal on.
-        (Err(Stop::Objection(Objection::NotRehearsed(why))), Some(consent))
-            if !facts.has_seen_shortfall() =>
+    match evidence::gather(facts) {
+        Ok(evidence) => after_trial(facts, evidence, known_losses),
+        // The refusal `NotRehearsed` advises `--skip-rehearsal`, which here also needs `--accept-loss`, so
+        // advise both. If another trial has suggested a loss, that is bad advice, and `decide` removes it.
+        Err(Stop::Objection(Objection::NotRehearsed(why)))
+            if let Some(consent) = missing_consent
+                && !facts.has_seen_shortfall() =>
         {
             Err(Objection::ConversionNotRehearsed { why, consent }.into())
         }
-        (Err(request_or_refusal), _) => Err(request_or_refusal),
+        Err(request_or_refusal) => Err(request_or_refusal),
     }
 }
 
@@ -60,9 +56,10 @@ fn after_trial(
 ) -> Result<Proposal, Stop> {
     let target = evidence.target.map_err(does_not_start)?;
     let shortfall = evidence.shortfall;
-    let conversions = match may_convert(facts) {
-        true => Conversions::ask_for(facts, &shortfall.unreadable)?,
-        false => Conversions::default(),
+    let conversions = if may_convert(facts) {
+        Conversions::ask_for(facts, &shortfall.unreadable)?
+    } else {
+        Conversions::default()
     };
     // Another attempt may finish an interrupted conversion, so refuse instead of proposing its loss.
     if let Some((model, why)) = conversions.interrupted.last().cloned() {
@@ -126,7 +123,7 @@ fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
 /// A stop loses such data, except for the models that the target still had in the rehearsal (`survivors`).
 /// If any other model would now lose records without the operator's consent, this returns false, so that a
 /// new trial shows whether the target keeps them.
-fn is_rehearsed(facts: &Facts) -> bool {
+fn rehearsal_covers_memory(facts: &Facts) -> bool {
     let Some(survivors) = facts.survivors() else {
         return false;
     };

@@ -1,6 +1,5 @@
 //! Decides what to restore, and what that loses, for `restart --restore-copy COPY --accept-loss MODEL`.
-//! With this command, an operator returns some *models* (kinds of data, such as `sql`) to their state in
-//! a saved copy of the data directory. The result is a `Proposal`: the restores and their losses.
+//! With this command, an operator returns some models to their state in a copy.
 //!
 //! `--accept-loss` has two roles here. It selects the models to restore, and it gives the operator's
 //! *consent* to lose their changes since the copy. The special value `other-files` (`OTHER_FILES`)
@@ -32,18 +31,17 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     check_names(facts, &models)?;
     // `expected` holds the record counts of the copy, which the restored models must match after the
     // restart. Counting them takes a trial, which `--skip-rehearsal` omits.
-    let expected = match facts.task.policy.skip_rehearsal {
-        true => None,
-        false => Some(ask_to_read_copy(facts, copy, &models)?),
+    let expected = if facts.task.policy.skip_rehearsal {
+        None
+    } else {
+        Some(ask_to_read_copy(facts, copy, &models)?)
     };
-    let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
     let named = explicitly_named(facts, &models);
-    // The losses are the named models' changes since the copy, plus the records that an earlier, failed
-    // attempt at this restart has already lost (`missing`).
-    let losses = merge(named.iter().map(loss).collect(), facts.situation.missing());
+    let changes = Loss::of_each(&named, &Amount::ChangesSince(copy.clone()));
+    // An earlier, failed attempt at this restart may already have lost records.
+    let losses = merge(changes, facts.situation.missing());
     let start = Start {
-        // A restart is presumed to lose the models that exist only in memory. The `survivors` are the
-        // exceptions: the binary still had them in its trial, so it is expected to keep them.
+        // The models that are held in memory, and that the target still had in the trial.
         survivors: expected.as_ref().map(|it| survivors(facts, it)),
         restores: vec![Restore::of_models(copy, models, expected)],
         ..Start::default()

@@ -1,11 +1,7 @@
 //! Defines `Proposal`, a way to restart the database together with the data that it would lose. The
 //! sibling modules `forward`, `rollback`, `named_models` and `whole_copy` each build one for their kind
-//! of restart, with the helpers in this file. The parent module then permits the proposed start only if
-//! the operator has accepted all of its losses.
-//!
-//! The *target* is the binary to start. A *model* is a kind of data, such as `sql` or `vault`, and its
-//! *items* are its tables or collections. A `Reading` holds the record counts that one binary reported.
-//! The *live* process is the database that is running now.
+//! of restart, with the helpers in this file. `consent` then permits the proposed start only if the
+//! operator has accepted all of its losses.
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,10 @@
-//! Proposes how to start the old binary in a rollback, keeping as much of the current data as it can
-//! read. A `Proposal` lists the files to restore and the resulting losses. The caller refuses it if the
-//! operator has not accepted one of those losses.
+//! Proposes how to start the old binary (the target) in a rollback, keeping as much of the current data as
+//! it can read.
 //!
-//! | Term | Meaning |
-//! |---|---|
-//! | Target, writer | The old binary, which is to start, and the binary that wrote the current files |
-//! | Model | A kind of data, such as `sql`. Each has its own files, and can be restored alone |
-//! | `copy` | The copy of the data directory that was saved before the update, as the target left it |
-//! | Trial | A run of binaries on a scratch copy. A `Reading` holds the records that one binary counts |
-//! | Rehearsal | A first run of this decision, with its trials, while the node still serves |
-//! | Conversion | An export of a model in a form that the target reads. It loses nothing |
-//! | Verified | A binary is verified once it has passed the data checks after its start |
-//! | Known to be missing | The records that a binary lacked when it failed those checks |
+//! `copy` is the copy from before the update, so it holds the files as the target left them. Restoring a
+//! model from it discards that model's changes since. A *conversion* loses nothing: it exports the model in
+//! a form that the target reads. Records are *known to be missing* if a binary lacked them when it failed
+//! the checks after its start.
 //!
 //! `propose` takes the first of these cases that applies:
 //!
@@ -100,8 +93,9 @@ fn saves_at_stop(live: &Reading) -> bool {
 fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Proposal {
     let missing = facts.situation.missing();
     let models = covered_restorable(facts);
-    let Some(copy) = copy.filter(|_| !models.is_empty()) else {
-        return keep_files(missing);
+    let copy = match copy {
+        Some(copy) if !models.is_empty() => copy,
+        _ => return keep_files(missing),
     };
     let changes = uncounted_changes(&explicitly_named(facts, &models));
     let mut start = Start::default();
@@ -154,8 +148,7 @@ fn after_trial(
     }
     let start = Start {
         restores: conversions.proven.into_values().chain(restore).collect(),
-        // A restart is presumed to lose the models that exist only in memory. The `survivors` are the
-        // exceptions: the target still had them in its trial, so it is expected to keep them.
+        // The models that are held in memory, and that the target still had in the trial.
         survivors: evidence.target.ok().map(|it| survivors(facts, it)),
         readable,
         findings: evidence.findings,
@@ -177,13 +170,13 @@ fn changed_but_uncountable(
     let (Some(live), Some(copy), Some(target)) = (facts.counted(), copy, target) else {
         return Ok(Vec::new());
     };
+    if facts.writer == facts.task.target {
+        return Ok(Vec::new());
+    }
     let mut losses = Vec::new();
     for model in live.uncounted() {
-        if facts.writer != facts.task.target
-            && target.lacks(&model)
-            && target.uncounted().contains(&model)
-            && facts.ask_what_changed_since(copy)?.contains(&model)
-        {
+        let target_cannot_count = target.lacks(&model) && target.uncounted().contains(&model);
+        if target_cannot_count && facts.ask_what_changed_since(copy)?.contains(&model) {
             losses.push(Loss::new(&model, Amount::Uncounted));
         }
     }
@@ -216,12 +209,15 @@ fn restore_unreadable(
             (models_of(&restorable), others)
         }
     };
-    let Some(copy) = copy.filter(|_| !models.is_empty()) else {
-        // The files stay as they are, so a target that failed on them would fail again.
-        target.map_err(does_not_start)?;
-        return Ok((None, unrestorable));
-    };
-    let (target_on_copy, losses) = evidence::cost_of_restore(facts, copy, &models, target.ok())?;
-    let restore = Restore::of_models(copy, models, Some(target_on_copy.clone()));
-    Ok((Some(restore), merge(losses, unrestorable)))
+    if let Some(copy) = copy
+        && !models.is_empty()
+    {
+        let (target_on_copy, losses) =
+            evidence::cost_of_restore(facts, copy, &models, target.ok())?;
+        let restore = Restore::of_models(copy, models, Some(target_on_copy.clone()));
+        return Ok((Some(restore), merge(losses, unrestorable)));
+    }
+    // The files stay as they are, so a target that failed on them would fail again.
+    target.map_err(does_not_start)?;
+    Ok((None, unrestorable))
 }

@@ -1,9 +1,8 @@
 //! Compares a restarted database with what it should hold, before its node returns to rotation.
 //!
-//! Records are counted by *model* (a kind of data) and *item* (a table or collection). A `Reading` is one
-//! such count of a database. A lower count after the restart keeps the node out of rotation only if no
-//! client can have deleted the records, and a rollback may still recover them. Any other loss becomes a
-//! *finding*, a note for the operator.
+//! A lower count after the restart keeps the node out of rotation only if no client can have deleted the
+//! records, and a rollback may still recover them. Any other loss becomes a `Finding`, a note for the
+//! operator.
 //!
 //! To learn what a rollback would recover, the host can make a *control run*: it starts the old binary in
 //! a sandbox, on the copy of the data that the rollback would restore, and counts the records.
@@ -17,9 +16,8 @@ use aegis_updates_model::data::{
     Amount, CopyId, Finding, Loss, LossCause, LostData, Reading, merge, models_of,
 };
 
-/// What a group of models should hold. Before a restart, the host copies the data directory, and it can
-/// restore single models from such copies. Models that were restored from different copies form separate
-/// groups.
+/// What one part of the data, a group of models, should hold. Models that were restored from different
+/// copies form separate parts.
 pub(crate) struct Expected {
     /// Their counts before the restart, or in the copy from which they were restored.
     pub reading: Reading,
@@ -80,7 +78,7 @@ enum Meaning {
     Missing,
 }
 
-/// Compares the `actual` counts of the restarted database with each group of models in `expected`. Each
+/// Compares the `actual` counts of the restarted database with each part in `expected`. Each
 /// loss either keeps the node out of rotation or becomes a finding.
 pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
     let mut missing = Vec::new();
@@ -88,7 +86,7 @@ pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
     for part in expected {
         // Damage is what no client can cause: a file that yields no record, or a vanished model.
         let mut damage = part.reading.damaged_by(actual);
-        // `actual` covers every model, so ignore the damage in models of other groups.
+        // `actual` covers every model, so ignore the damage in models of other parts.
         damage.retain(|loss| part.reading.models.contains_key(&loss.model));
         let damaged = models_of(&damage);
         let losses = match part.basis {
@@ -115,7 +113,7 @@ pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
     Verdict { missing, findings }
 }
 
-/// Decides what one `loss` in the group `part` means. `is_damaged` is true if the model has damage that
+/// Decides what one `loss` in `part` means. `is_damaged` is true if the model has damage that
 /// no client can cause.
 fn interpret(
     loss: &Loss,
@@ -137,9 +135,10 @@ fn interpret(
     // A rollback cannot bring back records that were in no file, so the node may serve. A model that is not
     // served at all gets no such exemption, because the release itself may be broken.
     if is_served && tolerance.unrecoverable.contains(model) {
-        return match was_accepted {
-            true => Meaning::Accepted,
-            false => Meaning::NeverStored,
+        return if was_accepted {
+            Meaning::Accepted
+        } else {
+            Meaning::NeverStored
         };
     }
     // A rollback would recover none of the records, so the node may serve. What remains is to choose how

@@ -1,13 +1,7 @@
-//! Works out what is lost by rolling back an update that was made with `roll --back-up-data`. The result is
-//! a `Proposal`: the restore to make before the start, and the losses that it causes.
+//! Proposes the rollback of an update that was made with `roll --back-up-data`.
 //!
-//! That update copied the whole data directory, and its rollback restores every file. All changes
-//! since the copy are therefore lost. The caller refuses the proposal unless the operator has accepted
-//! the loss in each changed *model* (kind of data). An automatic rollback accepts no loss.
-//!
-//! This is part of the data decision, which performs no I/O. An `ask_` call returns a fact that the host
-//! has gathered. If the fact is missing, the call returns the error `Stop::Ask`. The host then gathers the
-//! fact, and runs the whole decision again.
+//! That update copied the whole data directory, and its rollback restores every file. All changes since
+//! the copy are therefore lost, and the operator must accept the loss in each changed model.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,8 @@
-//! Finds the data that the *target*, the binary to start, would lose. It compares what the target can
-//! read with what the data held earlier.
+//! Finds the data that the target would lose, by comparing its reading with an earlier one.
 //!
-//! A *model* is a kind of data, such as `sql`. A *reading* is what one binary finds in each model, and a
-//! *trial* takes a reading on a scratch copy of the files. A binary is *verified* once it has passed the
-//! data checks after its start.
-//!
-//! Normally the `unreadable` module finds losses, by comparing the target's reading with that of the
-//! binary that wrote the files. That is not enough if this writer no longer starts, or is unverified and
-//! so may itself have lost data. In those cases, this module compares the target's reading with an
-//! earlier one. Clients may have deleted records since then, so a lower count alone proves nothing. The
+//! Normally the `unreadable` module finds losses, by comparing the target's reading with the writer's.
+//! That is not enough if the writer no longer starts, or is unverified and so may itself have lost data.
+//! Clients may have deleted records since the earlier reading, so a lower count alone proves nothing. The
 //! only proof of a loss is *damage*, which no client can cause:
 //!
 //! | Damage | The target, in its trial |

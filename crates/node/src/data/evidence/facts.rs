@@ -1,13 +1,7 @@
-//! The input of `decision::decide`, which chooses what happens to a node's data before a binary
-//! starts. `procedure` gathers these facts from the host. Nothing here decides or changes anything.
+//! The input of `decision::decide`, which chooses what happens to a node's data before a binary starts.
+//! `procedure` gathers these facts from the host. Nothing here decides or changes anything.
 //!
-//! - The *target* is the binary to start.
-//! - A *model* is a kind of data, such as `sql`. An *in-memory model*, such as the secrets, exists only in
-//!   the process's memory.
-//! - A *reading* holds the record counts that one binary reported.
-//! - A *trial* runs binaries on a scratch copy of the data. The *rehearsal* is the decision, with its
-//!   trials, that is made while the node still serves.
-//! - A binary and its data are *verified* once the checks after that binary's start have passed.
+//! An *in-memory model*, such as the secrets, exists only in the memory of the database's process.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,6 +130,11 @@ impl Facts {
 
     pub(crate) fn is_rehearsal(&self) -> bool {
         self.stage == Stage::Rehearsal
+    }
+
+    /// Whether the node is drained, and this target was rehearsed before.
+    pub(crate) const fn was_rehearsed(&self) -> bool {
+        self.survivors().is_some()
     }
 
     /// Returns the in-memory models whose records the target kept in the rehearsal. Returns `None` during

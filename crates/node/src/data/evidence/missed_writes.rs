@@ -45,10 +45,10 @@ impl SqlDigests {
     /// Compares these digests from before an outage with the `present` ones, for each of the `peers`. An
     /// empty list of peers proves nothing, and so yields `MayHaveChanged`.
     pub fn compare(&self, present: &Self, peers: &[String]) -> PeersSql {
-        let mut result = match peers.is_empty() {
-            true => PeersSql::MayHaveChanged,
-            false => PeersSql::Unchanged,
-        };
+        if peers.is_empty() {
+            return PeersSql::MayHaveChanged;
+        }
+        let mut result = PeersSql::Unchanged;
         for peer in peers {
             match (self.0.get(peer), present.0.get(peer)) {
                 (Some(before), Some(after)) if before == after => {}
@@ -88,7 +88,11 @@ pub fn judge_ongoing(waited_ms: u64) -> Option<Verdict> {
 
 /// Returns the verdict on an outage that ended `waited_ms` ago, or `None` to ask the peers again.
 pub fn judge_ended(evidence: Evidence, waited_ms: u64) -> Option<Verdict> {
-    let Evidence { peers, gaps, .. } = evidence;
+    let Evidence {
+        peers,
+        gaps,
+        is_compared,
+    } = evidence;
     match peers {
         // Missing rows are a loss even if the peers are unchanged, because a power cut can also lose
         // writes that had arrived before the outage.
@@ -98,7 +102,7 @@ pub fn judge_ended(evidence: Evidence, waited_ms: u64) -> Option<Verdict> {
         PeersSql::Unchanged => Some(Verdict::NothingMissed),
         // A peer may have written. Report that once the row counts are compared, or after
         // `PEERS_TIMEOUT_MS`. Until then, ask the peers again.
-        PeersSql::MayHaveChanged if evidence.is_compared => Some(unproven(gaps)),
+        PeersSql::MayHaveChanged if is_compared => Some(unproven(gaps)),
         _ if waited_ms >= PEERS_TIMEOUT_MS => Some(unproven(gaps)),
         PeersSql::MayHaveChanged | PeersSql::Unknown => None,
     }
@@ -106,9 +110,10 @@ pub fn judge_ended(evidence: Evidence, waited_ms: u64) -> Option<Verdict> {
 
 /// Returns the verdict on an outage that could not be proven harmless.
 fn unproven(gaps: TableGaps) -> Verdict {
-    match gaps.is_empty() {
-        true => Verdict::PossibleLoss,
-        false => Verdict::Gaps(gaps),
+    if gaps.is_empty() {
+        Verdict::PossibleLoss
+    } else {
+        Verdict::Gaps(gaps)
     }
 }
 

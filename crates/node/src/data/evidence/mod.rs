@@ -1,18 +1,8 @@
 //! Establishes what a start of another binary would lose. It changes no file and permits no start:
 //! the `decision` module takes the losses, and requires the operator's consent for them.
 //!
-//! These terms are used throughout the module:
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | Target | The binary to start |
-//! | Writer | The binary that wrote the data files |
-//! | Model | A kind of data, such as `sql` or `documents`. Its *items* are its tables or collections |
-//! | Trial | A run of one or more binaries, in turn, on a scratch copy of the files |
-//! | Reading | The record counts that one binary reported, in a trial or on the live node |
-//! | Rehearsal | The trials that run while the node still serves. The host checks again after the drain |
-//! | Torn | A model is torn if its files changed while they were copied, so the trial proves nothing about it |
-//! | Finding | A note for the operator, which needs no consent |
+//! A model is *torn* if its files changed while they were copied for a trial. The trial then proves nothing
+//! about it.
 //!
 //! `gather` is the entry point. It returns `Evidence`, or a refusal of the start (`Stop::Objection`):
 //!
@@ -48,9 +38,11 @@ mod unreadable;
 mod unsaved;
 mod without_trial;
 
+use aegis_updates_model::data::{DataError, Finding, Loss, Objection, Read, Reading, models_of};
+use aegis_updates_model::plans::version;
+
 pub(super) use self::facts::{Answers, Facts, Live, Stage};
 pub(super) use self::file_risks::{Risk, Rollback, collapsed, filled_entries};
-use self::forecast::Forecast;
 pub(super) use self::questions::{Question, Stop};
 pub(super) use self::restore_cost::cost_of_restore;
 pub(super) use self::situation::Situation;
@@ -58,8 +50,6 @@ use self::trials::{
     TargetTrial, ask_for_pair_trial, ask_for_target_trial, compares_values, forecasts_rollback,
 };
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
-use aegis_updates_model::data::{DataError, Finding, Loss, Objection, Read, Reading, models_of};
-use aegis_updates_model::plans::version;
 
 /// What the trials showed about a start of the target.
 pub(super) struct Evidence<'a> {
@@ -104,9 +94,10 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let mut shortfall = unreadable::find(facts, target, trial.torn)?;
     // Equal counts can hide changed values. The *pair trial* runs the writer and then the target, and
     // compares hashes of their records.
-    let pair = match compares_values(facts) {
-        true => Some(ask_for_pair_trial(facts)?),
-        false => None,
+    let pair = if compares_values(facts) {
+        Some(ask_for_pair_trial(facts)?)
+    } else {
+        None
     };
     // The rehearsal of an update also predicts its rollback, by running the writer after the target.
     if forecasts_rollback(facts) {
@@ -114,11 +105,8 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         // The forecast needs the counts from before the update. Prefer those of the live database, and
         // otherwise use the writer's from the pair trial.
         let before_update = facts.counted().or(writer);
-        match forecast::rollback(facts, before_update, target, trial.rollback) {
-            Forecast::Complete(notes) => findings.extend(notes),
-            Forecast::NeedsTrial(next) => return Err(Stop::Ask(Question::Trial(next))),
-            Forecast::TrialFailed(why) => return Err(Objection::Failed(why).into()),
-        }
+        let forecast = forecast::rollback(facts, before_update, target, trial.rollback)?;
+        findings.extend(forecast);
     }
     findings.extend(pair.iter().flat_map(uncompared_values));
     // A trial proves nothing about a torn model. An update may proceed anyway, because it is checked
@@ -168,7 +156,7 @@ pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
 /// it returns a finding that says so. If either is unknown, the check after the restart decides.
 fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Finding>, Stop> {
     let reported = target.run.as_ref().and_then(|run| run.version.clone());
-    let Some((reported, expected)) = reported.zip(expected) else {
+    let (Some(reported), Some(expected)) = (reported, expected) else {
         return Ok(None);
     };
     if version::is_same(&reported, expected) {

@@ -1,10 +1,8 @@
 //! Lets the decision about a node's data request facts that are expensive to gather.
 //!
-//! The decision determines whether a binary may start on the node's data. It is a pure function of
-//! `Facts`, so it cannot itself run a *trial*: a start of database binaries on a scratch copy of the
-//! data, which counts the records that each one reads. It asks a `Question` through an `ask_` method
-//! instead. That method looks in `Facts::answers`, which holds the results that the host has gathered so
-//! far:
+//! The decision is a pure function of `Facts`, so it cannot itself run a trial. It asks a `Question` through
+//! an `ask_` method instead. That method looks in `Facts::answers`, which holds the results that the host
+//! has gathered so far:
 //!
 //! | The answer | Result | What follows |
 //! |---|---|---|
@@ -31,8 +29,7 @@ use super::facts::Facts;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Question {
     Trial(Trial),
-    /// The models (kinds of data) whose live files differ from those in this saved copy of the data
-    /// directory.
+    /// The models whose live files differ from those in this copy.
     Changes(CopyId),
     /// A listing of the files that belong to no model, among the live files or in a copy.
     OtherFiles(Files),
@@ -81,23 +78,17 @@ impl Facts {
         Ok(self.ask_for_trial(trial)?.reading())
     }
 
-    /// Describes a second trial, which checks a suspected loss in `model`.
-    pub(crate) fn confirming_trial(&self, binaries: &[Digest], model: &str) -> Trial {
-        let mut trial = Trial::new(&self.files(), binaries);
-        // Answers are looked up by trial, so an identical trial would only return the first outcome.
-        // Asking for a hash of the model's content makes this trial a different one.
-        trial.digests.insert(model.to_owned());
-        trial
-    }
-
-    /// Asks for the outcome of `confirming_trial`. A loss is already suspected, so a failure is always
-    /// `Objection::Failed`.
+    /// Asks for a second trial, which checks a suspected loss in `model`. A loss is already suspected, so a
+    /// failure is always `Objection::Failed`.
     pub(crate) fn ask_for_confirming_trial(
         &self,
         binaries: &[Digest],
         model: &str,
     ) -> Result<&TrialOutcome, Stop> {
-        let trial = self.confirming_trial(binaries, model);
+        let mut trial = Trial::new(&self.files(), binaries);
+        // Answers are looked up by trial, so an identical trial would only return the first outcome.
+        // Asking for a hash of the model's content makes this trial a different one.
+        trial.digests.insert(model.to_owned());
         match self.answers.trials.get(&trial) {
             Some(Ok(outcome)) => Ok(outcome),
             Some(Err(why)) => Err(Objection::Failed(why.clone()).into()),

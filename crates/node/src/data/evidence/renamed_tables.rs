@@ -6,9 +6,8 @@
 //! have another table with that name and equally many rows. To find these two cases, `unsaved` calls
 //! `suspects`, `confirm` and `add_to`, in that order.
 //!
-//! A *reading* holds the row counts that one binary reported, and fingerprints (hashes) of the rows of
-//! small tables. The reading `live` comes from the running database. The reading `trial` comes from a
-//! binary that was started on a copy of the files, and so shows what a restart would load.
+//! The reading `live` comes from the running database, and `trial` shows what a restart would load. Both
+//! have *fingerprints* (hashes) of the rows of small tables.
 
 use aegis_updates_model::data::{Amount, Loss, Objection, Reading};
 use aegis_updates_model::plans::data_policy::SQL;
@@ -22,7 +21,7 @@ use super::questions::{Question, Stop};
 /// - The table of that name in `trial` has equally many rows but different ones, and another table in
 ///   `trial` has exactly the live table's rows.
 pub(super) fn suspects(live: &Reading, trial: &Reading) -> Vec<String> {
-    let Some((live_tables, stored_tables)) = live.items(SQL).zip(trial.items(SQL)) else {
+    let (Some(live_tables), Some(stored_tables)) = (live.items(SQL), trial.items(SQL)) else {
         return Vec::new();
     };
     let seems_renamed = |table: &&String| {
@@ -48,11 +47,9 @@ pub(super) fn suspects(live: &Reading, trial: &Reading) -> Vec<String> {
 /// files. If a table does change, the files may simply lag behind its recent writes, so it is no longer a
 /// suspect.
 ///
-/// This function needs two further readings of the live database: an immediate recount, and a count after
-/// the next save. It performs no I/O, and reads them from `facts`, which holds what the host has gathered
-/// so far. If one is missing, it returns `Stop::Ask`. The host then takes that reading and runs the whole
-/// check again. After a save, the host also takes a new `trial` reading, so a table that the save has
-/// stored correctly is no longer among `tables`.
+/// It asks (`Stop::Ask`) for an immediate recount, and then for a count after the next save. After a save,
+/// the host also repeats the trials, so a table that the save has stored correctly is no longer among
+/// `tables`.
 pub(super) fn confirm(
     facts: &Facts,
     live: &Reading,

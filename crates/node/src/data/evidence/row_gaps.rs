@@ -1,6 +1,6 @@
 //! Compares the row counts of this node's SQL tables with those of its peers.
 //!
-//! A *reading* counts the rows on all nodes once. A table's *gap* is this node's rows minus a peer's, and
+//! Here, a reading covers all nodes at one time. A table's *gap* is this node's rows minus a peer's, and
 //! the table is *level* if it has no gap. A write that is still being replicated also causes a gap, so
 //! the caller builds a `Comparison` from one reading, and then counts the differing tables again
 //! (`confirm`). A gap is *steady* if every reading found the same one.
@@ -20,9 +20,12 @@ use serde::{Deserialize, Serialize};
 /// The number of rows in each table of a running node, or why it could not be counted.
 pub type Tables = BTreeMap<String, Result<u64, DataError>>;
 
+type GapsByTable = BTreeMap<String, i64>;
+type DifferencesByTable = BTreeMap<String, Difference>;
+
 /// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowGaps(BTreeMap<String, BTreeMap<String, i64>>);
+pub struct RowGaps(BTreeMap<String, GapsByTable>);
 
 /// Why a table is not known to be equal on two nodes. A number is this node's rows minus the peer's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,6 +67,10 @@ impl Difference {
         }
     }
 
+    const fn is_uncounted(&self) -> bool {
+        matches!(self, Self::Uncounted(_))
+    }
+
     /// Combines this difference with the one that the next reading found. A table that could not be
     /// counted stays so, and a gap that has changed becomes `Unsettled`.
     fn followed_by(&self, later: &Self) -> Self {
@@ -77,7 +84,7 @@ impl Difference {
 
 /// The differences from each peer, or the reason why its tables could not be compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Comparison(BTreeMap<String, Result<BTreeMap<String, Difference>, DataError>>);
+pub struct Comparison(BTreeMap<String, Result<DifferencesByTable, DataError>>);
 
 impl Comparison {
     /// Compares the tables of one reading. `known` holds the gaps of an earlier comparison. A gap that is
@@ -87,29 +94,26 @@ impl Comparison {
         peers: impl IntoIterator<Item = (String, Result<Tables, DataError>)>,
         known: &RowGaps,
     ) -> Self {
-        let compare = |peer: &str, remote: Result<Tables, DataError>| {
-            let local = local.as_ref().map_err(DataError::clone)?;
-            let remote = remote?;
-            let difference = |table: &String| {
-                let found = Difference::between(local.get(table), remote.get(table))?;
-                let known = known.0.get(peer).and_then(|it| it.get(table)).copied();
-                (known.is_none() || known != found.gap()).then(|| (table.clone(), found))
+        let mut by_peer = BTreeMap::new();
+        for (peer, remote) in peers {
+            let differences = match (local, remote) {
+                (Err(why), _) => Err(why.clone()),
+                (_, Err(why)) => Err(why),
+                (Ok(local), Ok(remote)) => Ok(new_differences(local, &remote, known.0.get(&peer))),
             };
-            let tables = local.keys().chain(remote.keys());
-            Ok(tables.filter_map(difference).collect())
-        };
-        let with_name = |(peer, remote): (String, _)| {
-            let differences = compare(&peer, remote);
-            (peer, differences)
-        };
-        Self(peers.into_iter().map(with_name).collect())
+            by_peer.insert(peer, differences);
+        }
+        Self(by_peer)
     }
 
     /// Returns the tables whose difference may be a write in flight, and so needs another reading.
     pub fn tables_to_confirm(&self) -> BTreeSet<String> {
-        let all = self.0.values().flatten().flatten();
-        let counted = all.filter(|(_, it)| !matches!(it, Difference::Uncounted(_)));
-        counted.map(|(table, _)| table.clone()).collect()
+        let mut tables = BTreeSet::new();
+        for differences in self.0.values().filter_map(|it| it.as_ref().ok()) {
+            let counted = differences.iter().filter(|(_, it)| !it.is_uncounted());
+            tables.extend(counted.map(|(table, _)| table.clone()));
+        }
+        tables
     }
 
     /// Updates this comparison with `later`, which was built from a new reading of `tables_to_confirm`. A
@@ -120,25 +124,35 @@ impl Comparison {
             let Some(Ok(tables)) = self.0.get_mut(peer) else {
                 continue;
             };
-            tables.retain(|table, difference| {
-                *difference = match later.as_ref().map(|it| it.get(table)) {
-                    Ok(Some(later)) => difference.followed_by(later),
-                    Ok(None) => return matches!(difference, Difference::Uncounted(_)),
-                    Err(why) => Difference::Uncounted(why.clone()),
-                };
-                true
-            });
+            match later {
+                Ok(later) => {
+                    tables.retain(|table, it| later.contains_key(table) || it.is_uncounted());
+                    for (table, difference) in tables {
+                        if let Some(later) = later.get(table) {
+                            *difference = difference.followed_by(later);
+                        }
+                    }
+                }
+                Err(why) => {
+                    for difference in tables.values_mut() {
+                        *difference = Difference::Uncounted(why.clone());
+                    }
+                }
+            }
         }
     }
 
     /// Returns the steady gaps to each peer that could be compared.
     pub fn gaps(&self) -> RowGaps {
-        let gap = |(table, it): (&String, &Difference)| Some((table.clone(), it.gap()?));
-        let compared = self.0.iter().filter_map(|(peer, tables)| {
-            let gaps = tables.as_ref().ok()?.iter().filter_map(gap);
-            Some((peer.clone(), gaps.collect()))
-        });
-        RowGaps(compared.collect())
+        let steady_gap = |(table, it): (&String, &Difference)| Some((table.clone(), it.gap()?));
+        let mut by_peer = BTreeMap::new();
+        for (peer, differences) in &self.0 {
+            if let Ok(differences) = differences {
+                let gaps = differences.iter().filter_map(steady_gap).collect();
+                by_peer.insert(peer.clone(), gaps);
+            }
+        }
+        RowGaps(by_peer)
     }
 
     /// Whether every table was compared with every peer's, and each difference was steady.
@@ -150,14 +164,14 @@ impl Comparison {
     /// earlier comparison. A gap is returned if its table was level then, and if this node now has the
     /// gap to every peer. Only the peers that were compared both times are considered.
     pub fn gaps_in_level_tables(&self, known: &RowGaps) -> TableGaps {
-        let present = self.gaps();
-        let by_peer = present.0.iter().filter_map(|(peer, gaps)| {
-            let earlier = known.0.get(peer)?;
-            let mut gaps = gaps.clone();
-            gaps.retain(|table, _| !earlier.contains_key(table));
-            Some(gaps)
-        });
-        shared_gaps(&Vec::from_iter(by_peer))
+        let mut by_peer = Vec::new();
+        for (peer, mut gaps) in self.gaps().0 {
+            if let Some(earlier) = known.0.get(&peer) {
+                gaps.retain(|table, _| !earlier.contains_key(table));
+                by_peer.push(gaps);
+            }
+        }
+        shared_gaps(&by_peer)
     }
 
     /// Lists the differences and the failed comparisons, with the steady gaps first. The list is empty
@@ -172,7 +186,9 @@ impl Comparison {
             };
             match tables {
                 Ok(tables) => {
-                    findings.extend(tables.iter().map(|it| finding(Some(it.0), it.1.clone())));
+                    for (table, difference) in tables {
+                        findings.push(finding(Some(table), difference.clone()));
+                    }
                 }
                 Err(why) => findings.push(finding(None, Difference::Uncounted(why.clone()))),
             }
@@ -182,11 +198,31 @@ impl Comparison {
     }
 }
 
+/// Returns the differences from one peer, by table. It omits a gap that equals the one in `known`.
+fn new_differences(
+    local: &Tables,
+    remote: &Tables,
+    known: Option<&GapsByTable>,
+) -> DifferencesByTable {
+    let mut differences = BTreeMap::new();
+    for table in local.keys().chain(remote.keys()) {
+        let Some(difference) = Difference::between(local.get(table), remote.get(table)) else {
+            continue;
+        };
+        let known_gap = known.and_then(|gaps| gaps.get(table));
+        let is_unchanged = known_gap.is_some_and(|gap| difference.gap() == Some(*gap));
+        if !is_unchanged {
+            differences.insert(table.clone(), difference);
+        }
+    }
+    differences
+}
+
 /// Returns the part of each table's gap that all peers share.
 ///
 /// A write that this node has missed has reached every peer. A gap to only some of them comes from a
 /// write that Aegis does not replicate, or that another node has missed.
-fn shared_gaps(by_peer: &[BTreeMap<String, i64>]) -> TableGaps {
+fn shared_gaps(by_peer: &[GapsByTable]) -> TableGaps {
     let shared = |table: &String| {
         let gaps = by_peer.iter().map(|it| it.get(table).copied().unwrap_or(0));
         let rows = gaps.reduce(overlap).filter(|rows| *rows != 0)?;

@@ -1,9 +1,7 @@
 //! Determines which of a node's files can be trusted, from what has run on them during a restart.
 //!
 //! A restart can take several *attempts* to start a binary, such as an update and then its rollback. They
-//! share one *origin*: the last *verified* binary, whose data passed the checks, and the copy of its
-//! files. A binary that has started since is *unverified*. The *live files* are those in the data
-//! directory. A *fence* is an unbroken period in which the host shuts all clients out.
+//! share one origin, and a binary that has started since is *unverified*.
 //!
 //! The host may replace the live files with the origin's copy without the operator's consent only if no
 //! client has written since that copy was made. One fence that has lasted since then proves this
@@ -36,7 +34,7 @@ pub(crate) enum Situation {
     /// records in `missing`, and no copy is known to be current. Ends when the data is verified.
     Exposed {
         missing: Vec<Loss>,
-        /// The models (kinds of data) in which an earlier attempt lost records without consent. Their
+        /// The models in which an earlier attempt lost records without consent. Their
         /// counts prove nothing, because clients may have added as many records as were lost.
         suspect: BTreeSet<String>,
     },

@@ -1,14 +1,8 @@
-//! Chooses which binaries a trial runs, and in which order. The data decision (`decision::decide`) uses the
-//! results to judge whether starting a binary would lose data.
+//! Chooses which binaries a trial runs, and in which order. They run one after the other on the same
+//! scratch copy, so each reads the files that the previous one has saved.
 //!
-//! A *trial* starts database binaries, one after the other, on one scratch copy of the data, and
-//! counts the records that each reads. The counts of one binary are a *reading*. The *target* is the
-//! binary that the node is to run, and the *writer* is the one that wrote the files. A *model* is a kind
-//! of data, such as `sql`.
-//!
-//! The decision performs no I/O, and sees only the `Facts` that the host has gathered. An `ask_` function
-//! returns a trial's result from those facts. If the trial has not run yet, the function returns
-//! `Stop::Ask`: the host then runs the trial, and repeats the whole decision.
+//! An `ask_` function returns a trial's result from `Facts`. If the trial has not run yet, the function
+//! returns `Stop::Ask`: the host then runs the trial, and repeats the whole decision.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +27,7 @@ pub(crate) struct TargetTrial<'a> {
 }
 
 /// Whether the trial also predicts a rollback, by running the writer after the target. It does so only in
-/// the rehearsal (the trials that run while the node still serves) of an update to a different binary.
+/// the rehearsal of an update to a different binary.
 pub(crate) fn forecasts_rollback(facts: &Facts) -> bool {
     facts.is_rehearsal() && !facts.task.is_rollback && facts.task.target != facts.writer
 }
@@ -72,11 +66,9 @@ pub(crate) fn ask_for_pair_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop>
 /// Asks for a trial that shows what the target reads from the node's files. If `forecasts_rollback` is
 /// true, the writer runs after the target. The target runs first, unless the pair trial can be reused.
 pub(crate) fn ask_for_target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
-    // If values are compared, the pair trial must run anyway, so reusing it saves a trial. But in the pair
-    // trial the writer runs first, and might damage the files before the target reads them. The result is
-    // therefore reused only if the writer started and its reading shows no damage. That test relies on the
-    // counts from the node's last successful data check, which are valid only if no unchecked binary has
-    // run on the files since (`Situation::Verified`).
+    // If the pair trial must run anyway, reusing it saves a trial. But its writer runs first, and might damage
+    // the files, so it is reused only if the writer's reading `is_intact`. That test relies on the last
+    // verified counts, which are valid only if no unverified binary has run since.
     let is_verified = facts.situation == Situation::Verified;
     if forecasts_rollback(facts) && compares_values(facts) && is_verified {
         let pair = ask_for_pair_trial(facts)?;
@@ -85,7 +77,9 @@ pub(crate) fn ask_for_target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Sto
         }
     }
     let mut binaries = vec![facts.task.target];
-    binaries.extend(forecasts_rollback(facts).then_some(facts.writer));
+    if forecasts_rollback(facts) {
+        binaries.push(facts.writer);
+    }
     let outcome = facts.ask_for_trial(Trial::new(&facts.files(), &binaries))?;
     let [target, rollback] = outcome.readings();
     Ok(TargetTrial {

@@ -1,9 +1,5 @@
-//! Compares what two binaries read from the same files, and rules out expiry as the cause of a
-//! difference.
-//!
-//! The *writer* wrote the files, and the *target* is the binary to start. Both ran in one *trial*: in
-//! turn, on a scratch copy of the data. A `Reading` holds one binary's record counts, by *model* (a
-//! kind of data) and *item* (such as a table or a metric).
+//! Compares what the writer and the target read from the same files in one trial, and rules out expiry as
+//! the cause of a difference.
 //!
 //! Some records, such as a metric's data points, expire. They can do so between the two runs, which looks
 //! like a loss. If expiry could explain a lower count, each binary reads the data again in a new trial
@@ -16,9 +12,7 @@
 //! | 100 | 40 | 30, oldest point gone | 10 | No loss: the metric is expiring, so its counts are ignored |
 //! | 100 | 40 | Does not start | | A loss: the first difference stands |
 //!
-//! `Facts` holds what the host has gathered so far, such as the results of trials. An `ask_` call returns
-//! one of those facts. If the fact is missing, the call returns `Stop::Ask`: the host then gathers it, and
-//! runs the whole decision again.
+//! An `ask_` call returns `Stop::Ask` until the host has run the trial and repeats the decision.
 
 use aegis_updates_model::data::{Loss, Reading, merge};
 
@@ -33,19 +27,7 @@ pub(super) fn lost_by_target(
 ) -> Result<Vec<Loss>, Stop> {
     let mut fewer_records = Vec::new();
     for loss in writer.losses(target) {
-        let ask_to_read_again = |binary| facts.ask_for_confirming_trial(&[binary], &loss.model);
-        // Expiry could explain this loss, so both binaries read again. If the records have expired, the
-        // writer no longer finds them either. Clients may have added records since the first trial, so
-        // the writer's new count is compared with a new count by the target.
-        if loss.all_items(|model, item| writer.may_expire(model, item))
-            && let Ok(writer_again) = ask_to_read_again(facts.writer)?.reading()
-            && let Ok(target_again) = ask_to_read_again(facts.task.target)?.reading()
-        {
-            let expected = shrunk_without_expiry(writer, target, writer_again);
-            fewer_records.extend(expected.loss(&loss.model, target_again));
-        } else {
-            fewer_records.push(loss);
-        }
+        fewer_records.extend(rule_out_expiry(facts, loss, writer, target)?);
     }
     // A model that the writer could not count is checked by its files: the target must not empty them.
     let emptied_files = writer.emptied_by(target);
@@ -60,10 +42,31 @@ pub(super) fn lost_by_target(
     Ok(merge(merge(fewer_records, emptied_files), changed_values))
 }
 
+/// Returns the part of `loss` that expiry does not explain.
+///
+/// If the records have expired, the writer no longer finds them either. Clients may have added records since
+/// the first trial, so the writer's new count is compared with a new count by the target.
+fn rule_out_expiry(
+    facts: &Facts,
+    loss: Loss,
+    writer: &Reading,
+    target: &Reading,
+) -> Result<Option<Loss>, Stop> {
+    let ask_to_read_again = |binary| facts.ask_for_confirming_trial(&[binary], &loss.model);
+    if loss.all_items(|model, item| writer.may_expire(model, item))
+        && let Ok(writer_again) = ask_to_read_again(facts.writer)?.reading()
+        && let Ok(target_again) = ask_to_read_again(facts.task.target)?.reading()
+    {
+        let expected = shrunk_without_expiry(writer, target, writer_again);
+        return Ok(expected.loss(&loss.model, target_again));
+    }
+    Ok(Some(loss))
+}
+
 /// Returns the counts that a binary must reach when it reads again, for its lower counts to be no loss.
 ///
 /// `second` is that binary's original reading, and `first` is the reading that it fell short of.
-/// `first_again` is a repeat of `first`. In `lost_by_target`, they are `target`, `writer` and
+/// `first_again` is a repeat of `first`. In `rule_out_expiry`, they are `target`, `writer` and
 /// `writer_again`.
 ///
 /// The result is `first_again`, reduced to the items that were smaller in `second` than in `first`. It

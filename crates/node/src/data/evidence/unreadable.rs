@@ -1,10 +1,8 @@
-//! Finds the stored data that the *target*, the binary to start, does not read.
+//! Finds the stored data that the target does not read.
 //!
-//! The target has run in a *trial* on a scratch copy of the files, and its `Reading` holds the record
-//! counts of each *model* (kind of data). If the target counts fewer records than the live (running)
-//! database, that alone proves no loss, because clients keep changing the live data and keys expire. The
-//! difference only prompts a second trial, which runs the *writer*, the binary that wrote the files, and
-//! then the target on the same files.
+//! If the target counts fewer records in its trial than the live database, that alone proves no loss,
+//! because clients keep changing the live data and keys expire. The difference only prompts a second trial,
+//! which runs the writer and then the target on the same files.
 //!
 //! Data counts as unreadable if the writer reads more than the target from the same files, or if the target
 //! gets no record at all from a file. The writer may fail to start in its trial, and `Case` lists the
@@ -25,9 +23,8 @@ use super::{damage, renamed_tables, two_readings, unsaved};
 /// The data that the node would lack after a start of the target.
 #[derive(Default)]
 pub(crate) struct Shortfall {
-    /// The records that the target does not read from the files. This includes records that an *unverified*
-    /// binary has already lost. Such a binary has run on the live data, and has not passed the checks after
-    /// its start.
+    /// The records that the target does not read from the files. This includes records that an unverified
+    /// binary has already lost.
     pub unreadable: Vec<Loss>,
     /// The records that the live process has not saved to its files.
     pub unsaved: Vec<Loss>,
@@ -74,12 +71,8 @@ pub(crate) fn find(
         _ => None,
     };
 
-    // If the writer is unverified, it may have lost records itself, and comparing the target with it would
-    // not reveal that. `damage` looks for those losses, and needs to know what the writer reads now.
-    // `writer_now` is the live count or, without one, the writer's reading from the trial. If the writer is
-    // also the target, the trial's reading is not used, because `damage` would compare it with itself.
-    let other_binary = writer.filter(|_| facts.writer != facts.task.target);
-    let writer_now = facts.counted().or(other_binary);
+    // An unverified writer may have lost records itself, which comparing the target with it would not reveal.
+    let writer_now = what_writer_reads_now(facts, writer);
     let already_lost = damage::left_by_unverified_binary(facts, target, writer_now)?;
 
     let unread_records = match case {
@@ -92,14 +85,7 @@ pub(crate) fn find(
         Case::NoOtherReader => damage::find(facts, target)?,
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
     };
-    // Add the models that the target does not have at all (`hidden_by`), and the files from which it gets
-    // no record (`unread_by`).
-    let skipped = match (facts.counted(), writer) {
-        (Some(live), _) => merge(live.hidden_by(target), live.unread_by(target)),
-        (None, Some(writer)) => writer.unread_by(target),
-        // The case is `NoOtherReader`, in which `damage::find` has already reported such files.
-        (None, None) => Vec::new(),
-    };
+    let skipped = skipped_by_target(facts, target, writer);
     // A live record that the target lacks is either not saved yet, or saved and unreadable. Only the
     // writer's reading of the files shows which, so without it no record is reported as unsaved.
     let unsaved = match writer {
@@ -112,6 +98,30 @@ pub(crate) fn find(
         torn,
         is_inconclusive: matches!(case, Case::AwaitsDrain | Case::WriterReads(_, None)),
     })
+}
+
+/// Returns the live count or, without one, the writer's reading from its trial. If the writer is also the
+/// target, that reading is omitted, because it would be compared with itself.
+fn what_writer_reads_now<'a>(
+    facts: &'a Facts,
+    in_trial: Option<&'a Reading>,
+) -> Option<&'a Reading> {
+    if facts.writer == facts.task.target {
+        facts.counted()
+    } else {
+        facts.counted().or(in_trial)
+    }
+}
+
+/// Returns the models that the target does not have at all (`hidden_by`), and the files from which it gets
+/// no record (`unread_by`).
+fn skipped_by_target(facts: &Facts, target: &Reading, writer: Option<&Reading>) -> Vec<Loss> {
+    match (facts.counted(), writer) {
+        (Some(live), _) => merge(live.hidden_by(target), live.unread_by(target)),
+        (None, Some(writer)) => writer.unread_by(target),
+        // The case is `NoOtherReader`, in which `damage::find` reports such files.
+        (None, None) => Vec::new(),
+    }
 }
 
 /// Chooses the `Case`, and asks for a trial of the writer followed by the target if that is needed. Also

@@ -1,13 +1,9 @@
 //! Finds the records that the running database holds, but that no binary reads from its files. Any
 //! restart loses them, whichever binary follows.
 //!
-//! The running database's record counts are compared with those of two *trials*, which run a binary on
-//! a scratch copy of the files. One trial runs the *target*, the binary to start. The other runs the
-//! *writer*, which wrote the files. A `Reading` holds such counts by *model* (a kind of data) and by
-//! *item* (a table or collection).
-//!
-//! An item with more live records than in both trials is only a *suspect*, because clients keep
-//! writing. It becomes a loss if the files still lack the records after the database has saved again.
+//! An item with more live records than both the target and the writer read in their trials is only a
+//! *suspect*, because clients keep writing. It becomes a loss if the files still lack the records after the
+//! database has saved again.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -29,8 +25,7 @@ const SAVES_MAX: usize = 3;
 /// Returns the records of the running database that neither the target nor the writer has found in the
 /// files. `target` and `writer` are the counts from their trials.
 ///
-/// Two groups of models are not checked at all: those whose loss the operator has accepted, and the `torn`
-/// ones, whose files changed while they were copied for a trial.
+/// It skips the `torn` models, whose files changed while they were copied for a trial.
 pub(super) fn find(
     facts: &Facts,
     target: &Reading,
@@ -40,15 +35,8 @@ pub(super) fn find(
     let Some(live) = facts.counted() else {
         return Ok(Vec::new());
     };
-    let checked = live.only(|model| {
-        // Skip the models whose counts may differ from the files without a loss: an approximate count, or a
-        // model that Aegis writes to disk only later.
-        let files_may_lag = live.is_approximate(model) || live.awaits_save(model, writer);
-        // Also skip the models whose save has failed, and those that are only in memory, because the module
-        // `decision` reports those losses.
-        let is_reported = live.unsaved.contains(model) || !facts.is_stored(model);
-        !(torn.contains(model) || files_may_lag || is_reported || facts.consent_covers(model))
-    });
+    let checked =
+        live.only(|model| !torn.contains(model) && needs_check(facts, model, live, writer));
     // Aegis saves a renamed table under its old name, which a restart brings back. Counts can miss
     // that, so also find the tables that both trials have under another name.
     let mut renamed = renamed_tables::suspects(&checked, target);
@@ -72,6 +60,15 @@ pub(super) fn find(
         Err(Stop::Objection(_)) if facts.task.policy.recovery => Ok(Vec::new()),
         result => result,
     }
+}
+
+/// Whether a count of `model` that is lower in the files than in `live` would be a loss to report here.
+fn needs_check(facts: &Facts, model: &str, live: &Reading, writer: &Reading) -> bool {
+    // The counts may differ without a loss if they are approximate, or if Aegis saves the model only later.
+    let files_may_lag = live.is_approximate(model) || live.awaits_save(model, writer);
+    // `decision::exit_losses` reports the models whose save has failed, and those that are only in memory.
+    let is_reported = live.unsaved.contains(model) || !facts.is_stored(model);
+    !files_may_lag && !is_reported && !facts.consent_covers(model)
 }
 
 /// Returns the losses among the `suspects` and the seemingly `renamed` tables. `live` has the running
@@ -116,13 +113,7 @@ fn outlasting_saves(
     if suspects.models.is_empty() {
         return Ok(Vec::new());
     }
-    // Wait for several saves if clients could have caused every suspect (see `SAVES_MAX`). They could only
-    // in the rehearsal, the check that runs while the node still serves, and only for an item that exists
-    // in the files. Otherwise one save is enough.
-    let is_in_files =
-        |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());
-    let is_doubtful = facts.is_rehearsal() && suspects.losses(target).iter().all(is_in_files);
-    let saves = if is_doubtful { SAVES_MAX } else { 1 };
+    let saves = saves_to_await(facts, &suspects, target);
     if facts.answers.after_save.len() < saves {
         return Err(Stop::Ask(Question::AfterSave));
     }
@@ -131,16 +122,29 @@ fn outlasting_saves(
     let target_alone = facts.ask_what_target_reads(&facts.files())?;
     let mut losses = suspects.losses(target_alone.unwrap_or(target));
     for loss in &mut losses {
-        if let Amount::Records {
-            is_unsaved, total, ..
-        } = &mut loss.amount
-        {
-            *is_unsaved = true;
-            // The message shows the size of the whole model, and not just of the suspect items.
-            *total = live.total(&loss.model).unwrap_or(*total);
-        }
+        mark_unsaved(loss, live);
     }
     Ok(losses)
+}
+
+/// Returns `SAVES_MAX` if clients could have caused every suspect, and otherwise 1. They could only in the
+/// rehearsal, while the node still serves, and only for an item that exists in the files.
+fn saves_to_await(facts: &Facts, suspects: &Reading, target: &Reading) -> usize {
+    let is_in_files =
+        |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());
+    let may_be_clients = facts.is_rehearsal() && suspects.losses(target).iter().all(is_in_files);
+    if may_be_clients { SAVES_MAX } else { 1 }
+}
+
+fn mark_unsaved(loss: &mut Loss, live: &Reading) {
+    if let Amount::Records {
+        is_unsaved, total, ..
+    } = &mut loss.amount
+    {
+        *is_unsaved = true;
+        // The message shows the size of the whole model, and not just of the suspect items.
+        *total = live.total(&loss.model).unwrap_or(*total);
+    }
 }
 
 /// Removes the suspects whose live count has changed in the `later` count, because clients are writing

@@ -1,13 +1,9 @@
 //! Answers two questions from the record counts of the running database, so that the host need not run
-//! another *trial*: a run of binaries on a scratch copy of the data.
+//! another trial:
 //!
-//! - `unrehearsed`: for which models is the rehearsal of a rollback out of date? The *rehearsal* is the set
-//!   of trials that ran while the node served. Repeating them after the drain would keep the node out of
-//!   rotation longer.
+//! - `unrehearsed`: for which models is the rehearsal of a rollback out of date? Repeating its trials after
+//!   the drain would keep the node out of rotation longer.
 //! - `lost_with_process`: which records exist only in memory, and are lost when the process exits?
-//!
-//! A *model* is a kind of data, such as `sql` or `vault`. A *reading* holds one binary's record counts, by
-//! model. The *target* is the binary to start.
 
 use std::collections::BTreeSet;
 

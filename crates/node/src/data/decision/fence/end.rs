@@ -1,8 +1,8 @@
 //! Decides whether clients stay shut out after a restart of the database has failed.
 //!
-//! During a restart, a *fence* of firewall rules keeps clients from the database until its data has been
-//! *verified*: the data checks have found no records missing. If the restart fails, the checks may never
-//! pass, but the fence must not become a lasting outage. `review` takes the first case that applies:
+//! During a restart, the fence keeps clients from the database until its data is verified. If the restart
+//! fails, that may never happen, but the fence must not become a lasting outage. `review` takes the first
+//! case that applies:
 //!
 //! 1. If client writes could make a loss of data permanent, the fence stays.
 //! 2. If the database is healthy, the fence stays for `CHECK_WAIT_MS`, while the host repeats the checks.
@@ -62,18 +62,22 @@ pub fn review(
     if responds {
         return Review::LetIn;
     }
-    // The database does not respond. If the restart has started a binary, a rollback may follow. That holds
-    // even if the binary is unchanged, because the start may have applied new settings, which a rollback
-    // undoes only if no client has been let in. The time limit therefore applies only if no rollback can
-    // follow: no restart is recorded, or the binary has its own files and the restart either is a rollback
-    // itself or has started nothing.
-    let is_rolled_back_or_untouched = records.restart().is_none_or(|restart| {
-        restart.has_own_files(binary) && (restart.task().is_rollback || !records.has_started())
-    });
-    match is_rolled_back_or_untouched {
-        true => keep_briefly(FenceCause::NoResponse),
-        false => Review::Keep(FenceCause::NoResponse),
+    if rollback_may_follow(records, binary) {
+        Review::Keep(FenceCause::NoResponse)
+    } else {
+        keep_briefly(FenceCause::NoResponse)
     }
+}
+
+/// Whether a rollback may still follow the failed restart. That can hold even if `binary` has its own
+/// files: its start may have applied new settings, which a rollback undoes only if no client has been let
+/// in.
+fn rollback_may_follow(records: &Records, binary: Digest) -> bool {
+    let Some(restart) = records.restart() else {
+        return false;
+    };
+    let has_started_update = !restart.task().is_rollback && records.has_started();
+    !restart.has_own_files(binary) || has_started_update
 }
 
 impl Restart {
