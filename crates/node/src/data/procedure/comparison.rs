@@ -4,16 +4,9 @@
 //! This file holds the order of the steps. The submodule `expected` works out what the database should
 //! hold, and the submodule `trials` counts saved files. `judge` turns the differences into a `Verdict`:
 //! the losses that keep the node out of rotation, and the findings (notes) for the operator.
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | Origin | The state before the restart: the last verified binary, its counts, and the copy of its files |
-//! | Reading | One binary's record counts, by *model* (kind of data) |
-//! | Trial | A run of a binary on a scratch copy of some files, to get its reading of them |
-//! | Fence | An unbroken period in which clients are shut out, so that no client can have written |
-//! | Carry | The export of what the database holds only in memory, such as secrets, for its next process |
 
 mod expected;
+mod sealed;
 mod trials;
 
 use aegis_updates_model::base::digest::Digest;
@@ -47,7 +40,7 @@ impl<H: DataHost> Check<'_, H> {
         let mut before = self.restart.origin().reading.clone();
         let counted = self.host.count(Sampling::Once).await;
         let is_live_count = counted.is_ok();
-        let mut actual = match counted {
+        let actual = match counted {
             Ok(reading) => reading,
             Err(why) if why.is_login() => match self.count_without_login(&why).await? {
                 Some(reading) => reading,
@@ -76,11 +69,23 @@ impl<H: DataHost> Check<'_, H> {
         }
         self.records.record_origin_reading(before.clone())?;
         self.require_same_process().await?;
+        let (verdict, actual) = self
+            .judge_counts(before.as_ref(), actual, is_live_count)
+            .await?;
+        Ok((verdict, Some(actual)))
+    }
 
-        let mut expected = self.expected(before.as_ref(), is_live_count);
-        // `tolerance` names the models whose loss does not fail the node: an operator has accepted the
-        // loss, or no rollback could undo it.
-        let tolerance = self.tolerance(before.as_ref());
+    /// Judges `actual`, the restarted database's reading, against `before`, the origin's. `is_live_count`
+    /// is false if `actual` does not come from the running process. Returns the verdict, and the reading on
+    /// which it is based.
+    async fn judge_counts(
+        &mut self,
+        before: Option<&Counted>,
+        mut actual: Reading,
+        is_live_count: bool,
+    ) -> Result<(Verdict, Reading), DataError> {
+        let mut expected = self.expected(before, is_live_count);
+        let tolerance = self.tolerance(before);
         let mut verdict = judge(&expected, &actual, &tolerance);
         // Before reporting a loss, let running requests finish and count again. A `Settled` count also
         // detects whether clients are still changing a model, which would explain the difference.
@@ -92,7 +97,7 @@ impl<H: DataHost> Check<'_, H> {
         // counts the saved copies in trials, and adds those counts (the *controls*) to `expected`. They
         // show `judge` what a rollback would recover.
         self.add_controls(&actual, &mut expected, &verdict).await?;
-        Ok((judge(&expected, &actual, &tolerance), Some(actual)))
+        Ok((judge(&expected, &actual, &tolerance), actual))
     }
 
     /// Counts a scratch copy of the live files in a trial, because the daemon cannot log in to the
@@ -129,9 +134,8 @@ impl<H: DataHost> Check<'_, H> {
             && is_same_hold(fence_at_count.as_ref(), self.host.fence().as_ref())
     }
 
-    /// Fails if the database has exited since the carry was imported into it. The *holder* is the process
-    /// that received that import. The count may come from a later process, which lacks the imported data
-    /// and would show a false loss.
+    /// Fails if the database has exited since the secrets were imported into it. The count may then come
+    /// from a later process, which lacks those secrets and would show a false loss.
     async fn require_same_process(&mut self) -> Result<(), DataError> {
         if let Some(holder) = self.records.carry().holder()
             && !self.records.carry().export().is_empty()

@@ -7,14 +7,9 @@
 //! | Periodically | `expire_copies` | Copies that have aged for seven days |
 //! | The disk has no room for a new copy | `check_room` | Spare copies |
 //!
-//! A copy ages only after its plan has ended. The state of the data checks, which the host stores on disk
-//! (`records` in the code), puts each copy in one of three classes:
-//!
-//! - A *held* copy never expires. It preserves data that the database has lost, or it is the whole copy
-//!   (see below) that a rollback would restore.
-//! - A *protected* copy stays until it expires. Examples are the copy from before the latest update or
-//!   before a crash, the source of a restore, and a copy of the files that a restore replaced.
-//! - Any other copy is *spare*.
+//! `records::retention` puts each copy in one of three classes: a *held* copy never expires, a *protected*
+//! one stays until it expires, and a *spare* one may be deleted early. A copy ages only after its plan has
+//! ended.
 //!
 //! A *whole copy* (`CopyKind::WholeDirectory`) is one that `roll --back-up-data` has made. A rollback to
 //! the binary that wrote it restores the entire directory, and discards all later writes. An outdated whole
@@ -109,7 +104,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Deletes the copies that no rollback can use, now that `restart` has ended and the binary `running`
-    /// has passed its checks. First updates which copies are held or protected.
+    /// has passed its checks.
     pub(super) async fn expire_unusable(
         &mut self,
         restart: &Restart,
@@ -122,6 +117,20 @@ impl<H: DataHost> Step<'_, H> {
             is_irreversible: task.is_irreversible && running == task.target,
         };
         let mut copies = self.host.copies().await?;
+        self.update_retention(restart, &reachable, &copies);
+        // Store the changes to the records first, so that a failed deletion cannot lose them.
+        self.store().await?;
+        for id in expiry::unusable(&copies, reachable, self.records.retained()) {
+            self.expire(&id, &mut copies).await?;
+        }
+        self.records.forget_deleted(&copies);
+        self.store().await
+    }
+
+    /// Updates which of the `copies` are held or protected, now that `restart` has ended.
+    fn update_retention(&mut self, restart: &Restart, reachable: &Reachable, copies: &[CopyInfo]) {
+        let task = restart.task();
+        let running = reachable.running;
         // An irreversible update has no rollback, so the copy from before it loses its protection.
         if reachable.is_irreversible {
             self.records.record_update_copy(None);
@@ -130,8 +139,12 @@ impl<H: DataHost> Step<'_, H> {
         // to hold. After an update, hold only that of the binary to which a rollback would return. After a
         // rollback, that binary is unknown (`None`), so hold them all.
         if running != restart.origin().binary || restart.restores_backup() {
-            let target = task.rollback_target.filter(|_| restart.is_update(running));
-            self.records.record_rollback_target(&copies, target);
+            let target = if restart.is_update(running) {
+                task.rollback_target
+            } else {
+                None
+            };
+            self.records.record_rollback_target(copies, target);
         }
         // Protect the copy that `--restore-copy` named, so that an operator can restore more kinds of
         // data from it. A whole copy is not protected, because a later rollback would restore it although
@@ -143,13 +156,6 @@ impl<H: DataHost> Step<'_, H> {
             self.records
                 .retain_replaced(&source.id, self.host.unix_ms());
         }
-        // Store the changes to the records first, so that a failed deletion cannot lose them.
-        self.store().await?;
-        for id in expiry::unusable(&copies, reachable, self.records.retained()) {
-            self.expire(&id, &mut copies).await?;
-        }
-        self.records.forget_deleted(&copies);
-        self.store().await
     }
 
     /// Deletes the latest restart's copy, `id`, at the end of its plan. No rollback can use that copy, and
@@ -173,11 +179,11 @@ impl<H: DataHost> Step<'_, H> {
         let may_stay = copies
             .iter()
             .any(|copy| copy.id == *id && copy.kind != CopyKind::WholeDirectory);
-        let records = &mut self.records;
-        if !(may_stay && (records.is_protected(id) || records.keep_while_watching(id))) {
-            self.host.delete(id).await?;
-            copies.retain(|copy| copy.id != *id);
+        if may_stay && (self.records.is_protected(id) || self.records.keep_while_watching(id)) {
+            return Ok(());
         }
+        self.host.delete(id).await?;
+        copies.retain(|copy| copy.id != *id);
         Ok(())
     }
 }

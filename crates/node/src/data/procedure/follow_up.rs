@@ -1,9 +1,7 @@
-//! Carries out the data checks that run between planned restarts. `decision::follow_up` chooses them.
+//! Carries out the data checks that run between planned restarts, which notice data that a crash or a
+//! restart by hand has lost. `decision::follow_up` chooses them.
 //!
-//! The host follows each *run* (one database process), so that it notices data that a crash or a restart
-//! by hand has lost. A `Step` holds the stored state of the data checks (`records`) while one check runs.
-//!
-//! A check's *findings*, its messages for the operator, wait in the *outbox*, which is part of that state.
+//! A check's *findings*, its messages for the operator, wait in the *outbox*, which is part of `Records`.
 //! The caller moves them to the host's ledger, from which they are reported to the cluster.
 
 use aegis_updates_model::data::DataError;

@@ -1,16 +1,10 @@
 //! The operations that the data checks need from a host. The daemon implements them with real files and
-//! processes, and the simulation implements them in memory. The terms are:
+//! processes, and the simulation implements them in memory.
 //!
-//! - A *model* is a kind of data, such as SQL. A `Reading` has the record counts of each model.
-//! - A *copy* is a saved copy of the data directory. A *trial* runs binaries in a sandbox, on a scratch
-//!   copy.
-//! - A *run* is the lifetime of one database process. The process holds its data in memory, and *saves*
-//!   it to its files periodically and when it stops.
-//! - The *export* is a file that carries the secrets and some settings across a restart, because the
-//!   database holds them only in memory.
-//! - The *fence* is the set of firewall rules that shuts clients out during a restart.
-//! - *Peers* are the nodes that replicate their writes to this node. While its database is down, the host
-//!   stores those writes, and replays them later.
+//! The database holds its data in memory, and *saves* it to its files periodically and when it stops. It
+//! may forget its secrets and some settings, so a file, the *export*, carries them across a restart.
+//! *Peers* are the nodes that replicate their writes to this node. While its database is down, the host
+//! stores those writes, and replays them later.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,21 +1,15 @@
 //! Checks the real data directory for losses that record counts cannot show.
 //!
-//! The host counts the records of each *model* (kind of data) that it knows. The *other files* belong to no
-//! such model. An example is a write-ahead log that a later release has introduced.
-//!
-//! Before a restart, the host looks for losses in a *trial*, a run of the binaries on a scratch copy of the
-//! data. But that copy lacks whatever the running database saves only when it stops. This module therefore
-//! checks the real files during the restart:
+//! The *other files* belong to no model that the host knows. An example is a write-ahead log that a later
+//! release has introduced. A trial before the restart cannot judge them completely, because its scratch
+//! copy lacks whatever the running database saves only when it stops. This module therefore checks the real
+//! files during the restart:
 //!
 //! | When | Check | Finds |
 //! |---|---|---|
 //! | After the stop | `has_unseen_records` | Newly saved records that a rollback's binary may not support |
 //! | After the stop | `check_after_stop` | The other files that a rollback or a restore would lose |
 //! | After the start | `check_after_start` | The other files that an update has emptied |
-//!
-//! The *origin* is the state before the restart: the last verified binary, its record counts, and the copy
-//! of its files. A *fence* is a period in which clients are shut out. `Step` runs one step of the restart,
-//! and `Check` compares the data after the start.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -76,8 +70,6 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(start);
         }
         let facts = self.observe(task, process, Sampling::Once).await?;
-        // `answer` runs the pure decision, and has the host gather each further fact that the decision
-        // asks for, such as the result of a trial.
         let (checked, _) = answer(self.host, facts, |it| decide_after_stop(it, &start)).await?;
         Ok(checked)
     }
@@ -107,13 +99,12 @@ impl<H: DataHost> Check<'_, H> {
         let mut lost = collapsed(&before, &now);
 
         // Some releases empty a file only when they stop. The live files cannot show that yet, but a trial
-        // that starts and stops both binaries can. `covered` lists the top-level files and directories that
-        // an earlier trial found safe for these two binaries. A new trial is due if the copy has content
-        // outside that list. A trial also runs if `lost` is not empty, to confirm that the new release is
-        // the cause.
-        let covered = self.records.file_history().cleared(binaries);
-        let is_trial_due = !filled_entries(&before).is_subset(&covered)
+        // that starts and stops both binaries can. It is due if the copy has content in a top-level file or
+        // directory that no earlier trial has cleared for these two binaries.
+        let cleared = self.records.file_history().cleared(binaries);
+        let is_trial_due = !filled_entries(&before).is_subset(&cleared)
             && !restart.policy_for(self.binary).skip_rehearsal;
+        // A trial also confirms that the new release has caused a loss.
         if !lost.is_empty() || is_trial_due {
             let trial = Trial::with_stops(&copy, &binaries);
             let stops = self.control_trial(&trial).await?.stops;

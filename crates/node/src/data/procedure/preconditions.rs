@@ -5,9 +5,8 @@
 //! cannot be counted, do not block the restart. `remarks` turns them into *findings*, which are notes for
 //! the operator.
 //!
-//! The *target* is the binary to start, and the *writer* is the one that wrote the current files. A
-//! *model* is a kind of data, such as `sql`. The operator accepts a loss in one with `--accept-loss`, which
-//! is called *consent*. `Facts::targets_copy` returns the newest copy of the files that the target wrote.
+//! *Consent* is an operator's acceptance of a loss, given with `--accept-loss`. `Facts::targets_copy`
+//! returns the newest copy of the files that the target wrote.
 
 use aegis_updates_model::data::{
     Consent, CopyKind, DataError, Files, Finding, LossCause, LostData, Objection, Reading, Storage,
@@ -26,11 +25,11 @@ impl<H: DataHost> Step<'_, H> {
         };
         // `check_room` may delete older copies to make room. It must spare `source`, the copy that this
         // restart will restore: the target's copy in a rollback, or the one named by `--restore-copy`.
-        let source = match facts.task.is_rollback {
-            true => facts
-                .targets_copy(CopyKind::WholeDirectory)
-                .or(facts.targets_copy(CopyKind::BeforeUpdate)),
-            false => facts.task.policy.restore_copy.as_ref(),
+        let source = if facts.task.is_rollback {
+            let whole = facts.targets_copy(CopyKind::WholeDirectory);
+            whole.or(facts.targets_copy(CopyKind::BeforeUpdate))
+        } else {
+            facts.task.policy.restore_copy.as_ref()
         };
         Ok(self.check_room(copies, source).await?)
     }
@@ -91,7 +90,10 @@ fn copies_needed(facts: &Facts) -> Option<u64> {
 /// match no model.
 pub(super) fn remarks(facts: &Facts) -> Vec<Finding> {
     let policy = &facts.task.policy;
-    let mut findings = Vec::from_iter(policy.skip_rehearsal.then_some(Finding::RehearsalSkipped));
+    let mut findings = Vec::new();
+    if policy.skip_rehearsal {
+        findings.push(Finding::RehearsalSkipped);
+    }
     match &facts.live {
         Live::Counted(live) => {
             findings.extend(uncounted_models(live));

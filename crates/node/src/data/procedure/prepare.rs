@@ -8,16 +8,8 @@
 //! Neither stops the database or begins a restore, so a refusal leaves the data as it is. They change
 //! live files only to complete a restore that a crash interrupted.
 //!
-//! | Term | Meaning |
-//! |---|---|
-//! | Target | The binary to start |
-//! | Writer | The binary that wrote the current files |
-//! | `self.records` | The state of the data checks, which the host stores on disk. It holds no database records |
-//! | Consent | An operator's acceptance of a loss, given with `--accept-loss` |
-//! | Trial | A run of binaries on a scratch copy of the data |
-//! | Fence | An unbroken period in which clients are shut out. It proves that no client has written |
-//! | Write store | Where the host keeps the writes that peers replicate while the database is down |
-//! | Uncountable | The database has no API that counts its records. See `uncountable` |
+//! The *write store* is where the host keeps the writes that peers replicate while the database is down.
+//! *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 
 mod uncountable;
 
@@ -71,17 +63,7 @@ impl<H: DataHost> Step<'_, H> {
         let mut facts = self.observe(task, process, Sampling::Once).await?;
         facts.stage = Stage::Rehearsal;
         facts.moves_clients = self.host.moves_clients().await;
-        // Find out which data in memory, such as the secrets, the real restart could export and import
-        // again. In a rehearsal, this call writes no export.
-        let (carried, facts) = self.export_memory(facts).await?;
-        let mut findings = remarks(&facts);
-        findings.extend(carried);
-        let responds = !matches!(facts.live.failure(), Some(DataError::NoResponse { .. }));
-        // List the data that no check covers. That queries the database, so skip it if the database
-        // hangs.
-        if responds {
-            findings.extend(self.host.unprotected().await);
-        }
+        let mut findings = self.survey_coverage(&mut facts).await?;
         // A plan that only rehearses makes no copies, so it needs no disk space for them.
         if !task.policy.rehearse_only {
             self.check_room_for(&facts).await?;
@@ -96,19 +78,23 @@ impl<H: DataHost> Step<'_, H> {
         let may_go_unchecked = self.records.may_go_unchecked();
         let verified_binary = self.records.writer().unwrap_or(facts.writer);
         let verified_alone = Trial::new(&facts.files(), &[verified_binary]);
-        // `answer` runs `decide` repeatedly, and gathers each fact that it asks for, such as a trial.
-        let (mut start, facts) = match (answer(self.host, facts, decide).await, write_refusal) {
+        let (mut start, facts) = match answer(self.host, facts, decide).await {
+            Ok(decided) => decided,
             // A trial could not count the records, and this database has never been counted. The new
             // release may be the cause, so run a second trial with only the last binary that passed the
             // data checks. If that trial cannot count either, treat the database as uncountable.
-            (Err(Objection::NotRehearsed(DataError::NotCountable)), _) if may_go_unchecked => {
+            Err(Objection::NotRehearsed(DataError::NotCountable)) if may_go_unchecked => {
                 self.confirm_uncountable(task, &verified_alone).await?;
                 return self.rehearse_uncountable(task).await;
             }
-            (Err(objection), Some(_)) => return Err(with_consent_to_miss_writes(objection)),
-            (Err(objection), None) | (Ok(_), Some(objection)) => return Err(objection),
-            (Ok(decided), None) => decided,
+            Err(objection) if write_refusal.is_some() => {
+                return Err(with_consent_to_miss_writes(objection));
+            }
+            Err(objection) => return Err(objection),
         };
+        if let Some(objection) = write_refusal {
+            return Err(objection);
+        }
         findings.append(&mut start.findings);
         self.record_trials(&facts, &start);
         self.records
@@ -117,6 +103,20 @@ impl<H: DataHost> Step<'_, H> {
             is_checked: true,
             findings,
         })
+    }
+
+    /// Returns the rehearsal's notes on what the real restart will carry over, and on what no check covers.
+    /// Also adds to `facts` what an export would leave out. It writes no export.
+    async fn survey_coverage(&mut self, facts: &mut Facts) -> Result<Vec<Finding>, DataError> {
+        let carried = self.export_memory(facts).await?;
+        let mut findings = remarks(facts);
+        findings.extend(carried);
+        // `unprotected` queries the database, so skip it if the database hangs.
+        let is_hung = matches!(facts.live.failure(), Some(DataError::NoResponse { .. }));
+        if !is_hung {
+            findings.extend(self.host.unprotected().await);
+        }
+        Ok(findings)
     }
 
     /// Records what the trials showed, so that later steps need not repeat them.
@@ -154,7 +154,7 @@ impl<H: DataHost> Step<'_, H> {
         // Note the fence before the count. Only a fence that was already up during the count proves
         // that no client has changed the data since.
         let fence = self.host.fence();
-        let facts = self.observe(task, process, Sampling::Settled).await?;
+        let mut facts = self.observe(task, process, Sampling::Settled).await?;
         let mut findings = match (shut_out, facts.files()) {
             (Err(why), Files::Live) => self.without_write_store(&facts, why)?,
             // `Files::Copy` means that an earlier attempt at this restart has failed, and its fence is
@@ -162,8 +162,7 @@ impl<H: DataHost> Step<'_, H> {
             // still in place, so an error from `shut_out_clients` does not matter.
             (Err(_), Files::Copy(_)) | (Ok(()), _) => Vec::new(),
         };
-        let (not_exported, facts) = self.export_memory(facts).await?;
-        findings.extend(not_exported);
+        findings.extend(self.export_memory(&mut facts).await?);
         self.check_room_for(&facts).await?;
         let (mut start, facts) = answer(self.host, facts, decide).await?;
         findings.append(&mut start.findings);
@@ -180,10 +179,10 @@ impl<H: DataHost> Step<'_, H> {
     /// never verify the restart. An automatic rollback (`recovery`) is never refused for this reason,
     /// and runs without a fence instead.
     async fn try_fence(&mut self, task: &DataTask) -> Result<(), DataError> {
-        match task.policy.recovery {
-            true => Ok(()),
-            false => self.host.try_fence().await,
+        if task.policy.recovery {
+            return Ok(());
         }
+        self.host.try_fence().await
     }
 
     /// Records `start` as the work to do once the database has stopped.

@@ -2,13 +2,9 @@
 //! outside a plan, for example by a package manager. Such a binary has passed no data checks. This
 //! check runs between restarts and only reports: it never stops or delays the database.
 //!
-//! - A *reading* is one binary's count of the records, with the files that it *skipped* because it could
-//!   not read them.
-//! - A *trial* gets a reading by running a binary on a private copy of the files.
-//! - The *reader* is the last binary that is known to read all the data.
-//! - The *finding* is the stored result of this check: one binary, and the files that it skips.
-//!   `record_running` and `record_installed` replace it, and clear it if they are given no files. In that
-//!   case, `record_running` also makes the binary the reader.
+//! A reading lists the files that its binary *skipped*, because it could not read them. The *reader* is the
+//! last binary that is known to read all the data. The *finding* is the stored result of this check: one
+//! binary, and the files that it skips. Recording a binary with no files clears the finding.
 //!
 //! | The new binary | Its reading comes from | And is compared with |
 //! |---|---|---|
@@ -32,13 +28,13 @@ pub(super) async fn check_replacement(
     let Process::Running(running) = host.observe_process().await? else {
         return Ok(());
     };
-    // A `Step` holds the host and its stored `records`. Save any change to them even if the check fails.
     let mut step = Step::load(host).await?;
     if !step.records.needs_replacement_check(running, installed) {
         return Ok(());
     }
     let stored = step.records.clone();
     let result = step.check_replacement(running, installed).await;
+    // Store any change even if the check has failed.
     if step.records != stored {
         step.store().await?;
     }
@@ -53,7 +49,12 @@ impl<H: DataHost> Step<'_, H> {
         installed: Digest,
     ) -> Result<(), DataError> {
         let has_files = self.host.layout().storage == Storage::Directory;
-        match self.records.reader().filter(|_| has_files) {
+        let reader = if has_files {
+            self.records.reader()
+        } else {
+            None
+        };
+        match reader {
             // There is no reader or no data directory to compare with, so trust the running binary and
             // make it the reader.
             None => self.records.record_running(running, ModelFiles::new()),
@@ -75,9 +76,10 @@ impl<H: DataHost> Step<'_, H> {
         if found.is_some_and(|it| it.binary != installed) {
             self.records.record_installed(installed, ModelFiles::new());
         }
-        let files = match has_files && installed != running {
-            true => self.skipped_by_installed(running, installed).await?,
-            false => ModelFiles::new(),
+        let files = if has_files && installed != running {
+            self.skipped_by_installed(running, installed).await?
+        } else {
+            ModelFiles::new()
         };
         self.records.record_installed(installed, files);
         Ok(())
@@ -89,23 +91,29 @@ impl<H: DataHost> Step<'_, H> {
         // Remove from the finding the files that are no longer skipped. If this same binary skipped such a
         // file before, the file must have been overwritten or deleted, which is reported as a loss.
         self.records.review_unread(running, &live);
-        // Compared with an empty reading, this is every file that the binary skips.
-        let skipped = newly_skipped(&Reading::default(), &live);
+        let skipped = all_skipped(&live);
         let known = self.records.skipped_by_running().cloned();
         let mut files = known.unwrap_or_default();
         // A trial is expensive, so run one only if the skipped files differ from the recorded ones.
         if !skipped.is_empty() && skipped != files {
-            // A file that the reader skips too is damaged, which is not the new binary's fault. If the
-            // reader's trial fails, use the last stored reading instead. That reading belongs to the binary
-            // that last wrote the files (`writer`), so it is usable only if that binary is the reader.
-            let is_last_writer = self.records.writer() == Some(reader);
-            let last = self.records.last_reading().filter(|_| is_last_writer);
-            let last = last.cloned().unwrap_or_default();
-            let reference = self.read_copy(reader).await.unwrap_or(last);
+            // A file that the reader skips too is damaged, which is not the new binary's fault.
+            let reference = self.reference_reading(reader).await;
             files.extend(newly_skipped(&reference, &live));
         }
         self.records.record_running(running, files);
         Ok(())
+    }
+
+    /// Returns what `reader` reads in a trial. If the trial fails, returns the last stored reading if that
+    /// is the reader's, and otherwise an empty one.
+    async fn reference_reading(&mut self, reader: Digest) -> Reading {
+        if let Ok(reading) = self.read_copy(reader).await {
+            return reading;
+        }
+        match self.records.last_reading() {
+            Some(last) if self.records.writer() == Some(reader) => last.clone(),
+            _ => Reading::default(),
+        }
     }
 
     /// Returns the files that the `installed` binary would skip, and that the `running` one reads.
@@ -116,7 +124,7 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<ModelFiles, DataError> {
         let tried = self.read_copy(installed).await?;
         // Count the running database only if the installed binary skips some file.
-        if newly_skipped(&Reading::default(), &tried).is_empty() {
+        if all_skipped(&tried).is_empty() {
             return Ok(ModelFiles::new());
         }
         Ok(newly_skipped(&self.read_running(running).await?, &tried))
@@ -138,4 +146,9 @@ impl<H: DataHost> Step<'_, H> {
         let reading = outcome.reading().map_err(DataError::unavailable)?;
         Ok(reading.only(|model| !outcome.torn.contains(model)))
     }
+}
+
+/// Returns every file that was skipped in `reading`.
+fn all_skipped(reading: &Reading) -> ModelFiles {
+    newly_skipped(&Reading::default(), reading)
 }

@@ -1,9 +1,8 @@
 //! Restores data files before a binary starts, while the database is stopped. The data decision has already
-//! chosen the restores, and passes them in a `Start`. The methods here belong to `Step`: `self.host`
-//! accesses the files, and `self.records` is the stored state of the data checks.
+//! chosen the restores, and passes them in a `Start`.
 //!
-//! A *restore* replaces the files of some *models* (kinds of data), or all files, with those of a saved
-//! copy of the data directory. The order of the steps makes a crash of the daemon harmless:
+//! A *restore* replaces the files of some models, or all files, with those of a copy. The order of the steps
+//! makes a crash of the daemon harmless:
 //!
 //! 1. Check that every source copy exists. Nothing has changed yet.
 //! 2. Save the live files as a new copy. If this step is repeated after a crash, it reuses that copy.
@@ -25,7 +24,7 @@ use super::host::{DataHost, Process};
 use super::save::Purpose;
 use super::step::Step;
 use crate::data::decision::{RestoreChoice, choose_restore};
-use crate::data::records::{Pending, Restart, RestoresEnd};
+use crate::data::records::{Pending, RestoresEnd};
 
 impl<H: DataHost> Step<'_, H> {
     /// Runs all five steps for `pending`, the start that has been decided, with its restores. `purpose` is
@@ -93,7 +92,10 @@ impl<H: DataHost> Step<'_, H> {
         if from.is_converted() {
             return Ok(Some(Finding::Converted { models }));
         }
-        Ok((!models.is_empty()).then_some(Finding::Restored {
+        if models.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Finding::Restored {
             models,
             from,
             replaced,
@@ -104,10 +106,13 @@ impl<H: DataHost> Step<'_, H> {
     /// It skips a restore if the database is already running, or if the host forbids that restore. Either
     /// way, the restore is no longer pending afterwards.
     pub(super) async fn finish_restores(&mut self) -> Result<(), DataError> {
-        let is_due = |it: &&Restart| !it.is_restored() || it.restores_backup();
-        let Some(restart) = self.records.restart().filter(is_due) else {
+        let Some(restart) = self.records.restart() else {
             return Ok(());
         };
+        // A completed restore of a `--back-up-data` copy continues below, because step 5 may still be due.
+        if restart.is_restored() && !restart.restores_backup() {
+            return Ok(());
+        }
         let (restores, end) = match self.host.observe_process().await? {
             Process::Stopped { .. } => (restart.unfinished().to_vec(), RestoresEnd::Completed),
             // An operator has forced a start, and files must not change under a running database.
@@ -169,7 +174,8 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Runs one restore. On a full disk, it deletes the copies that are not needed, and tries once more.
     async fn replace_files(&mut self, restore: &Restore) -> Result<(), DataError> {
-        let (copy, models) = (&restore.copy, restore.models.as_ref());
+        let copy = &restore.copy;
+        let models = restore.models.as_ref();
         match self.host.restore(copy, models).await {
             Err(why) if why.is_disk_full() && self.delete_spare(None).await? => {
                 self.host.restore(copy, models).await

@@ -1,10 +1,6 @@
 //! Copies the data directory of the stopped database, so that neither a restore nor the next binary can
 //! destroy the only instance of any record. An existing copy is never overwritten.
 //!
-//! The *live files* are those in the data directory. The *origin* is the last state of the database that
-//! passed the data checks: a binary and the files that it left. To *restore* is to replace live files with
-//! those of a copy. `self.records` is the host's stored state for the data checks.
-//!
 //! | Kind of copy | Holds |
 //! |---|---|
 //! | `BeforeUpdate` | The origin's files. A rollback restores parts of this copy |
@@ -39,9 +35,8 @@ impl<H: DataHost> Step<'_, H> {
     /// Records the `pending` decision, and copies the live files. A failed copy is an error, unless
     /// `is_optional` allows the start without a copy.
     ///
-    /// Returns the copy's ID and the current *fence*, or `None` if no copy was made. A fence identifies a
-    /// period in which clients are shut out. As long as the same fence lasts, the copy is known to hold
-    /// every write of a client.
+    /// Returns the copy's ID and the current fence, or `None` if no copy was made. As long as that fence
+    /// lasts, the copy is known to hold every write of a client.
     pub(super) async fn save(
         &mut self,
         task: &DataTask,
@@ -72,13 +67,9 @@ impl<H: DataHost> Step<'_, H> {
         // The ID is stored first, so that a repeat after a crash makes no second copy.
         self.records.reserve_copy(&id)?;
         self.store().await?;
-        // A plain update discards no records. It restores nothing, or only *converted* files, which hold
-        // the current records in a format that an older binary can read.
-        let is_plain_update =
-            !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());
         let kind = if backup_id == Some(&id) {
             CopyKind::WholeDirectory
-        } else if is_origin && is_plain_update {
+        } else if is_origin && is_plain_update(task, start) {
             CopyKind::BeforeUpdate
         } else {
             CopyKind::Replaced
@@ -92,17 +83,16 @@ impl<H: DataHost> Step<'_, H> {
         if is_disk_full && self.delete_spare(None).await? {
             saved = self.host.save(&id, kind, writer).await;
         }
-        // If this is the copy from before a change of binary, record that. A rollback may need the copy, so
-        // it is then not deleted before it expires.
-        let precedes_update = kind != CopyKind::Replaced && task.target != writer;
-        if saved.is_ok() && precedes_update {
+        match saved {
+            Ok(()) => {}
+            Err(_) if is_optional(task, writer, start) => return Ok(None),
+            Err(why) => return Err(why),
+        }
+        // A rollback may need the copy from before a change of binary, so protect it until it expires.
+        if kind != CopyKind::Replaced && task.target != writer {
             self.records.record_update_copy(Some(id.clone()));
         }
-        match saved {
-            Ok(()) => Ok(Some((id, fence))),
-            Err(_) if is_optional(task, writer, start) => Ok(None),
-            Err(why) => Err(why),
-        }
+        Ok(Some((id, fence)))
     }
 
     /// Returns an unused ID for the copy. A `--back-up-data` copy gets `backup_id`. If `start` restores a
@@ -149,6 +139,12 @@ impl<H: DataHost> Step<'_, H> {
         };
         self.host.save(id, kind, owner).await
     }
+}
+
+/// Whether the start discards no records: it is no rollback, and restores nothing or only *converted*
+/// files, which hold the current records in a format that an older binary can read.
+fn is_plain_update(task: &DataTask, start: &Start) -> bool {
+    !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted())
 }
 
 /// Whether the start is safe without a new copy. That is so in two cases:

@@ -5,13 +5,8 @@
 //! keeps that decision or decides again, and then copies the files and runs the restores. A restore thus
 //! discards only writes that the decision took into account, or whose loss the operator has accepted.
 //!
-//! - A *fence* is an unbroken period in which firewall rules keep every writer from the database. If the
-//!   fence under which the decision was made is still up, nothing has written since.
-//! - A *backup* is the copy of the whole data directory that `roll --back-up-data` makes.
-//! - A *task* names the binary to start and the losses that the operator accepts.
-//! - The *data checks* count the data before and after a restart. They do not apply to a database that
-//!   cannot be counted, or on which they have never run.
-//! - The variable `records` holds the stored state of the data checks, and not the database's records.
+//! If the fence under which the decision was made is still up, nothing has written since. The *backup* is
+//! the copy of the whole data directory that `roll --back-up-data` makes.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -77,9 +72,10 @@ impl Next {
             // loss of whatever the stop has saved, but not of a write that a client made after the
             // decision. An automatic rollback (`recovery`) has no operator's consent, so it is always
             // decided again.
-            return match is_fenced && !task.policy.recovery {
-                true => Self::Keep(pending),
-                false => Self::Decide,
+            return if is_fenced && !task.policy.recovery {
+                Self::Keep(pending)
+            } else {
+                Self::Decide
             };
         }
         // The firewall rules let the `ExecStop=` command of the database's systemd unit connect, and such a
@@ -91,9 +87,10 @@ impl Next {
         let is_outdated = now.has_unseen_records
             || (task.is_rollback && has_unit_connected)
             || may_discard_client_writes;
-        match is_outdated {
-            true => Self::Decide,
-            false => Self::Check(pending),
+        if is_outdated {
+            Self::Decide
+        } else {
+            Self::Check(pending)
         }
     }
 }
@@ -107,44 +104,24 @@ pub async fn before_start(
     binary: Digest,
     purpose: Purpose<'_>,
 ) -> Result<(), Objection> {
-    let mut records = host.load().await?;
-    // On a node without data checks, a rollback may have skipped `protect`, and so has no pending decision.
-    // If a backup was made for `binary`, the rollback must still restore it, so that restore is recorded as
-    // the pending decision now.
-    if purpose == Purpose::Rollback && records.restart().is_none() && !records.is_checked() {
-        let task = DataTask::recovery(binary);
-        let copies = host.copies().await?;
-        if let RestoreChoice::WholeCopy(copy) = choose_restore(&task, &copies) {
-            records.plan_whole_restore(&task, &copy, None);
-        }
+    let mut step = Step::load(host).await?;
+    if purpose == Purpose::Rollback {
+        step.plan_unchecked_rollback(binary).await?;
     }
-    // A host that rolls back automatically outside a plan also skips `protect`, so no restart is recorded.
-    // The only sign of such a restart is that `binary` is not the `writer`, the binary that wrote the data.
-    let changes_binary = records.is_checked() && records.writer() != Some(binary);
-    let is_restart = records.restart().is_some() || changes_binary;
+    // A host that rolls back automatically outside a plan skips `protect`, so no restart is recorded. The
+    // only sign of such a restart is that `binary` is not the writer.
+    let changes_binary = step.records.is_checked() && step.records.writer() != Some(binary);
+    let is_restart = step.records.restart().is_some() || changes_binary;
     let makes_backup = matches!(purpose, Purpose::BackedUpUpdate(..));
     if !is_restart && !makes_backup {
         return Ok(());
     }
-    let process = host.observe_process().await?;
+    let process = step.host.observe_process().await?;
     if matches!(process, Process::Running(_)) {
         return Ok(());
     }
-    let mut step = Step { host, records };
     if is_restart {
-        // Record which secrets were lost with the old process, and whether that process saved its data.
-        // `check_save` reads the files' modification times, so it must run before a restore changes them.
-        // Then complete any restore that an earlier attempt left unfinished.
-        step.note_exit().await?;
-        step.check_save().await;
-        step.finish_restores().await?;
-        step.prepare_files(binary, process, purpose).await?;
-        // Without data checks there is nothing to verify, so the restart ends here. It stays open only if
-        // an interrupted restore has left a mix of old and new files, which a later restore must repair.
-        if !step.records.is_checked() && !step.records.is_half_restored() {
-            step.records.drop_restart();
-            step.store().await?;
-        }
+        step.continue_restart(binary, process, purpose).await?;
     }
     // An update with `--back-up-data` makes its backup now. A rollback to the binary `owner` restores it.
     if let Purpose::BackedUpUpdate(id, owner) = purpose {
@@ -154,6 +131,42 @@ pub async fn before_start(
 }
 
 impl<H: DataHost> Step<'_, H> {
+    /// On a node without data checks, a rollback may have skipped `protect`, and so has no pending decision.
+    /// If a backup was made for `binary`, the rollback must still restore it, so this records that decision.
+    async fn plan_unchecked_rollback(&mut self, binary: Digest) -> Result<(), DataError> {
+        if self.records.restart().is_some() || self.records.is_checked() {
+            return Ok(());
+        }
+        let task = DataTask::recovery(binary);
+        let copies = self.host.copies().await?;
+        if let RestoreChoice::WholeCopy(copy) = choose_restore(&task, &copies) {
+            self.records.plan_whole_restore(&task, &copy, None);
+        }
+        Ok(())
+    }
+
+    /// Records what the stop has lost, and then brings the files into the state on which `binary` starts.
+    async fn continue_restart(
+        &mut self,
+        binary: Digest,
+        process: Process,
+        purpose: Purpose<'_>,
+    ) -> Result<(), Objection> {
+        self.note_exit().await?;
+        // `check_save` reads the files' modification times, so it must run before a restore changes them.
+        self.check_save().await;
+        // An earlier attempt may have left a restore unfinished.
+        self.finish_restores().await?;
+        self.prepare_files(binary, process, purpose).await?;
+        // Without data checks there is nothing to verify, so the restart ends here. It stays open only if
+        // an interrupted restore has left a mix of old and new files, which a later restore must repair.
+        if !self.records.is_checked() && !self.records.is_half_restored() {
+            self.records.drop_restart();
+            self.store().await?;
+        }
+        Ok(())
+    }
+
     /// Keeps or renews the decision for `binary`, and then copies and restores the files. If the decision
     /// refuses the start, records the reason and returns it as the error.
     async fn prepare_files(
@@ -170,8 +183,10 @@ impl<H: DataHost> Step<'_, H> {
         let restart = self.records.restart();
         // The operator's consent applies only to the binary that it was given for. Any other binary gets
         // the task of an automatic rollback, which accepts no loss.
-        let task = restart.map(Restart::task).filter(|it| it.target == binary);
-        let task = task.cloned().unwrap_or(DataTask::recovery(binary));
+        let task = match restart.map(Restart::task) {
+            Some(task) if task.target == binary => task.clone(),
+            _ => DataTask::recovery(binary),
+        };
         // `save` names the copy of the files that this step makes before the start. An interrupted
         // attempt may have made that copy already. No binary has run since, so the copy is reused.
         let save = restart.and_then(|it| it.pending_for(binary)?.save.clone());
@@ -213,8 +228,6 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(Err(objection));
         }
         let facts = self.observe(task, process, Sampling::Once).await?;
-        // `answer` runs the pure function `decide`, and has the host gather each further fact that it
-        // asks for.
         let decided = answer(self.host, facts, decide).await;
         // Drop the decision's `findings`, its notes for the operator. `protect` has already reported its
         // own, and these would repeat them with other figures. This hides no loss: `decide` refuses any

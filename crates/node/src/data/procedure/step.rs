@@ -1,23 +1,11 @@
-//! Defines `Step`, the context of one step of the data checks, and gathers the facts for its
-//! decision.
+//! Defines `Step`, the context of one step of the data checks, and gathers the facts for its decision.
 //!
-//! The data checks keep a restart of the database from losing records. Their steps include `protect`,
-//! before the stop, and `verify`, after the start. Each step loads `Records`, the stored state of the data
-//! checks. It then observes the database, calls a pure decision function, and stores the result. Sibling
-//! modules add the steps' methods.
-//!
-//! - Data is *verified* once the checks after a restart have passed. Until then, the binary that was
-//!   started is *unverified*.
-//! - The *origin* of a restart is the last verified state: the binary, its record counts, and a copy of
-//!   the data directory.
-//! - The *writer* is the binary that wrote the files, and the *target* is the one to start.
-//! - A *fence* identifies a period in which clients were shut out, so that none could write.
-//! - A *model* is a kind of data, such as `sql` or `vault`. A model *in memory*, such as the vault,
-//!   normally does not outlive the database process.
-//! - A *rehearsal* tries the target on a scratch copy of the data, before the node is drained.
+//! Each step, such as `protect` or `verify`, loads `Records`, the stored state of the data checks. It then
+//! observes the database, calls a pure decision function, and stores the result. Sibling modules add the
+//! steps' methods.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{DataError, DataTask, Storage};
+use aegis_updates_model::data::{CopyInfo, DataError, DataTask, Storage};
 
 use super::host::{DataHost, Process, Sampling};
 use crate::data::evidence::{Answers, Facts, Live, Situation, Stage};
@@ -54,14 +42,7 @@ impl<'a, H: DataHost> Step<'a, H> {
             Storage::Directory => self.host.copies().await?,
             Storage::Memory | Storage::Unknown => Vec::new(),
         };
-        // If one fence has lasted since the origin's copy was made, no client has written since, and a
-        // decision may restore that copy over the live files (`Situation::Fenced`). A deleted copy cannot
-        // be restored, so in that case ignore the fence.
-        let saved = origin.as_ref().and_then(|origin| origin.copy.as_ref());
-        let is_saved = saved.is_some_and(|(id, _)| copies.iter().any(|copy| copy.id == *id));
-        let fence = self.host.fence().filter(|_| is_saved);
-        let in_memory = self.host.layout().in_memory;
-        let situation = Situation::of(&self.records, fence.as_ref(), task.target, &in_memory);
+        let situation = self.situation(task.target, &copies);
         let (writer, live) = match (&situation, &origin, process) {
             // An unverified binary has run, but no client has written. The origin's copy will replace the
             // live files, so the facts describe that copy: the origin's binary wrote it, and no process is
@@ -78,22 +59,22 @@ impl<'a, H: DataHost> Step<'a, H> {
         };
         self.records.record_writer(writer, reading);
         let readable = self.records.readable(task.target, writer);
-        let counted = origin.and_then(|it| it.reading).map(|(reading, _)| reading);
+        let newest_verified_reading = match origin.and_then(|it| it.reading) {
+            Some((reading, _)) => Some(reading),
+            None => self.records.last_reading().cloned(),
+        };
         Ok(Facts {
             task: task.clone(),
             layout: self.host.layout(),
             situation,
-            // Assume that the node is drained; a rehearsal replaces `stage` afterwards. The two fields are
-            // results of the last rehearsal. `survivors` are the models in memory whose records the target
-            // still had after its start. `readable` is the target's count, if a rollback was rehearsed.
+            // A rehearsal replaces `stage` afterwards.
             stage: Stage::Drained {
                 survivors: self.records.survivors(task.target).cloned(),
                 readable: readable.cloned().map(Box::new),
             },
             writer,
             live,
-            // The newest count of verified data.
-            earlier: counted.or(self.records.last_reading().cloned()),
+            earlier: newest_verified_reading,
             // The caller fills in `left_by_export`, `moves_clients` and `answers` if its decision needs
             // them.
             left_by_export: None,
@@ -102,6 +83,24 @@ impl<'a, H: DataHost> Step<'a, H> {
             file_history: self.records.file_history().clone(),
             answers: Answers::default(),
         })
+    }
+
+    /// Returns how the live files relate to the origin. `copies` are those that exist.
+    fn situation(&mut self, target: Digest, copies: &[CopyInfo]) -> Situation {
+        let origin_copy = self
+            .records
+            .restart()
+            .and_then(|it| it.origin().copy.as_ref());
+        let has_origin_copy =
+            origin_copy.is_some_and(|(id, _)| copies.iter().any(|copy| copy.id == *id));
+        let mut fence = self.host.fence();
+        // If one fence has lasted since the origin's copy was made, a decision may restore that copy over
+        // the live files (`Situation::Fenced`). A deleted copy cannot be restored, so the fence is of no use.
+        if !has_origin_copy {
+            fence = None;
+        }
+        let in_memory = self.host.layout().in_memory;
+        Situation::of(&self.records, fence.as_ref(), target, &in_memory)
     }
 
     /// Returns the binary that most likely wrote the files of a stopped database. During a restart, that
@@ -126,12 +125,15 @@ impl<'a, H: DataHost> Step<'a, H> {
             Ok(reading) => return Ok(Live::Counted(reading)),
             Err(why) => why,
         };
-        let (layout, memory) = (self.host.layout(), self.host.memory().await?);
+        let layout = self.host.layout();
+        let memory = self.host.memory().await?;
         // Without a count, assume that every model in memory has records. There is one exception. If Aegis
         // has a data directory, it writes a file there whenever it stores such a record. If this process
         // has written none (`is_in_use` is false), those models count as empty.
         let mut in_use = layout.in_memory;
-        in_use.retain(|_| layout.storage != Storage::Directory || memory.is_in_use());
+        if layout.storage == Storage::Directory && !memory.is_in_use() {
+            in_use.clear();
+        }
         Ok(Live::Uncounted { why, in_use })
     }
 }

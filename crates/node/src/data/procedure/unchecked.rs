@@ -25,7 +25,10 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         objection: &Objection,
     ) -> Result<Option<Vec<Finding>>, DataError> {
-        let Some((restart, why)) = self.records.restart().zip(why_uncounted(objection)) else {
+        let Some(restart) = self.records.restart() else {
+            return Ok(None);
+        };
+        let Some(why) = why_uncounted(objection) else {
             return Ok(None);
         };
         let binary = restart.last_binary();
@@ -57,9 +60,10 @@ impl<H: DataHost> Step<'_, H> {
         };
         // A rollback to another binary or onto changed files may have lost records unnoticed. Mark the copy
         // from before the restart (the origin's copy) to be retained, so that an operator can recover them.
-        let copy_to_keep = match task.is_rollback && !is_back_on_own_files {
-            true => restart.origin().copy.clone(),
-            false => None,
+        let copy_to_keep = if task.is_rollback && !is_back_on_own_files {
+            restart.origin().copy.clone()
+        } else {
+            None
         };
         let failing_for_ms = self.records.record_unchecked(now_ms)?;
         if failing_for_ms < retry_ms {

@@ -1,14 +1,11 @@
-//! The last step of a restart: compare the data of the new process with what the old one held, and
-//! end the restart if nothing is missing. The node stays out of rotation until this passes.
+//! The last step of a restart: import the exported secrets, compare the data of the new process with what
+//! the old one held, and end the restart if nothing is missing. The node stays out of rotation until this
+//! passes.
 //!
-//! Records are counted by *model*, a kind of data. The *origin* is the state before the restart: the last
-//! verified binary, its counts and the copy of its files. A *finding* is a note for the operator, and an
-//! *objection* is the reason why the node may not serve. `self.records` is the state that the data checks
-//! keep on this host.
-//!
-//! The database holds its secrets only in memory. The host *exported* them before the stop, and this step
-//! *imports* them into the new process. If an import is still due after the restart, the daemon retries it
-//! with `catch_up`.
+//! The step returns either its *findings*, which are notes for the operator, or an `Objection`, the reason
+//! why the node may not serve.
+
+use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Amount, DataError, Finding, Loss, Objection, Reading, Storage};
@@ -26,10 +23,10 @@ use crate::data::records::Restart;
 /// If the comparison cannot be completed, there are two fallbacks. If the origin's copy has disappeared,
 /// the comparison is repeated without it. Failing that, `serve_unchecked` may let the node serve anyway.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
-    let mut result = attempt(host).await;
+    let mut result = verify_once(host).await;
     let has_failed = matches!(result, Err(Objection::Failed(DataError::Failed { .. })));
     if has_failed && forget_missing_copy(host).await == Ok(true) {
-        result = attempt(host).await;
+        result = verify_once(host).await;
     }
     let objection = match result {
         Ok(findings) => return Ok(findings),
@@ -52,9 +49,17 @@ pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), DataError>
     host.store(&records).await
 }
 
-/// Runs `Step::verify` once. Returns `Objection::Failed` if the comparison could not be completed.
-async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
+/// Returns `Objection::Failed` if the comparison could not be completed.
+async fn verify_once(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     Step::load(host).await?.verify().await
+}
+
+/// Returns `None` if the node must stay out of rotation. See `Step::end_unchecked`.
+async fn serve_unchecked(
+    host: &mut impl DataHost,
+    objection: &Objection,
+) -> Result<Option<Vec<Finding>>, DataError> {
+    Step::load(host).await?.end_unchecked(objection).await
 }
 
 /// If the origin's copy no longer exists, removes it from the restart's record and returns true.
@@ -70,16 +75,6 @@ async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, DataError
     records.forget_origin_copy()?;
     host.store(&records).await?;
     Ok(true)
-}
-
-/// Ends the restart without a comparison if the data cannot be counted and keeping clients out would
-/// protect nothing, for example after a rollback to the origin's own binary and files. Returns `None` if
-/// the node must stay out of rotation.
-async fn serve_unchecked(
-    host: &mut impl DataHost,
-    objection: &Objection,
-) -> Result<Option<Vec<Finding>>, DataError> {
-    Step::load(host).await?.end_unchecked(objection).await
 }
 
 impl<H: DataHost> Step<'_, H> {
@@ -171,8 +166,11 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(Vec::new());
         };
         let total = self.records.carry().export().secrets;
-        let mut required = self.host.layout().in_memory;
-        required.retain(|model| total > 0 && !restart.accepted().contains(model));
+        let required = if total == 0 {
+            BTreeSet::new()
+        } else {
+            &self.host.layout().in_memory - restart.accepted()
+        };
         // A temporary error or a failed login does not show that the release has lost the secrets. Return
         // an error, so that the host repeats the verification.
         if why.is_interruption() || (why.is_login() && !required.is_empty()) {
@@ -202,14 +200,12 @@ impl<H: DataHost> Step<'_, H> {
         };
         let (mut verdict, reading) = check.compare().await?;
         verdict.missing.extend(not_imported);
-        // A sealed (locked) vault refuses the secrets, so they are listed as missing. `excuse_sealed`
-        // removes that loss unless the new release may have caused the seal. An operator can unseal the
-        // vault only once clients are let in, so the node must be allowed to serve.
         check.excuse_sealed(&mut verdict).await?;
         if let Some(loss) = check.check_after_start().await? {
-            match restart.policy_for(binary).accepts(OTHER_FILES) {
-                true => verdict.findings.push(Finding::Accepted(loss)),
-                false => verdict.missing.push(loss),
+            if restart.policy_for(binary).accepts(OTHER_FILES) {
+                verdict.findings.push(Finding::Accepted(loss));
+            } else {
+                verdict.missing.push(loss);
             }
         }
         Ok((verdict, reading))

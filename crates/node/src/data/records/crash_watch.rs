@@ -1,17 +1,12 @@
-//! The record of the database's current *run* (one process of the database), with which the host
-//! detects data that a crash has lost.
+//! Stores the counts of the database's current run, with which the host detects data that a crash has lost.
 //!
 //! Aegis rewrites its files in place, so a crash can leave a file *torn* (empty or cut off), and Aegis
 //! then starts healthy without that data. Neither the files nor the next run show what the node should
-//! hold. The host therefore *follows* each run: it stores a *reading*, the record counts of each
-//! *model* (kind of data, such as `sql`), and compares the next run with that reading.
+//! hold. The host therefore *follows* each run: it stores a reading, and compares the next run with it.
 //!
 //! A planned restart also makes a copy of the data directory, *the restart's copy*. If the new run crashes
 //! and loses a model, an operator can restore the model from that copy, so this module also decides how
 //! long the copy is kept.
-//!
-//! `Records` is the stored state of the data checks, and contains the `CrashWatch`. Its *outbox* holds the
-//! *findings* (losses and warnings) that are waiting to be reported to the cluster.
 //!
 //! ```text
 //! a restart is verified, or       the run exits:          the next run is counted
@@ -152,8 +147,11 @@ impl Records {
         let watch = self.crash_watch.as_mut()?;
         watch.has_plan_ended = true;
         watch.has_crashed = false;
-        let is_unusable = std::mem::take(&mut watch.is_copy_unusable);
-        watch.copy.clone().filter(|_| is_unusable)
+        if !watch.is_copy_unusable {
+            return None;
+        }
+        watch.is_copy_unusable = false;
+        watch.copy.clone()
     }
 
     /// Called before the deletion of a `copy` that no rollback can use. If it is the restart's copy, a
@@ -237,7 +235,9 @@ impl Records {
             watch.held_at_unix_ms = reading.unix_ms;
             watch.run = Some(reading.run);
             watch.binary = Some(reading.binary);
-            watch.has_crashed &= !watch.has_plan_ended;
+            if watch.has_plan_ended {
+                watch.has_crashed = false;
+            }
             watch.files = ExitFiles::default();
         }
     }

@@ -1,20 +1,18 @@
-//! Defines `Records`, the durable state of the *data checks*, which keep a restart of the database from
-//! losing data. The methods here change that state only in memory, and the caller then stores it. As a
-//! plain noun, "records" means the database's own rows, documents and so on.
+//! Defines `Records`, the durable state of the data checks. Its methods change that state only in memory,
+//! and the caller then stores it. As a plain noun, "records" means the database's own rows and documents.
 //!
-//! | Term | Meaning |
+//! This file has the fields, and the methods for the verified data. Each submodule owns one part:
+//!
+//! | Module | Tracks |
 //! |---|---|
-//! | Model | A kind of data, such as `sql`. A model *in memory* is assumed to end with the process |
-//! | Reading | The record counts that one binary reported, by model |
-//! | Verified | The data has passed the comparison of the readings before and after its last restart |
-//! | Task, target | An update, restart or rollback, and the binary that it starts |
-//! | Writer | The binary that wrote the verified files |
-//! | Copy | A saved state of the data directory |
-//! | Trial, rehearsal | A run of binaries on a scratch copy, and the trials before a task stops the node |
-//! | Carry | The state of the secrets that are exported before a stop and imported after the start |
-//! | Origin | The last verified binary, reading and copy before the restart in progress |
-//! | Refusal | The checks' reason not to allow a rollback, usually that it would lose data |
-//! | Ledger | The host's own durable state, from which losses are reported to the cluster |
+//! | `rehearsal` | The results of the trials before a restart |
+//! | `restart` | The restart in progress, until its data is verified |
+//! | `retention` | Which copies must stay, and for how long |
+//! | `crash_watch` | The running process and its counts, to detect what a crash has lost |
+//! | `replacement` | A binary that was installed outside a plan |
+//! | `tables` | How the SQL tables compare with the peers' |
+//! | `outbox` | What the checks between restarts have found, until it is reported |
+//! | `status` | What `aegis-updates status` shows, including a refused rollback |
 //!
 //! The daemon can crash at any point of a restart. Two queries make it safe to resume: `delays_start_of`
 //! keeps a binary from starting on half-restored files, and `needs` (in `retention`) keeps the host from
@@ -22,15 +20,20 @@
 
 mod crash_watch;
 mod outbox;
+mod rehearsal;
 mod replacement;
 mod restart;
 mod retention;
-mod stored;
+mod status;
 mod tables;
-mod transitions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::table_gaps::TableGaps;
+use aegis_updates_model::data::{
+    Carry, CopyId, Finding, History, Objection, Reading, Retained, WrongState,
+};
 use serde::{Deserialize, Serialize};
 
 pub use self::crash_watch::CrashWatch;
@@ -40,17 +43,9 @@ use self::outbox::Outbox;
 use self::replacement::Replacement;
 pub(super) use self::replacement::{ModelFiles, newly_skipped};
 pub(crate) use self::restart::Pending;
+pub(super) use self::restart::RestoresEnd;
 pub use self::restart::{Origin, Restart};
-use self::stored::Stored;
 pub(crate) use self::tables::LevelTables;
-pub(super) use self::transitions::RestoresEnd;
-use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::Generation;
-use aegis_updates_model::data::table_gaps::TableGaps;
-use aegis_updates_model::data::{
-    Amount, Baseline, Carry, CopyId, DataStatus, DataTask, Finding, History, Loss, Objection,
-    Reading, Retained, Start, WrongState, models_of,
-};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -139,10 +134,6 @@ impl Records {
         self.may_miss_writes
     }
 
-    pub(crate) const fn file_history(&self) -> &History {
-        &self.file_history
-    }
-
     pub const fn carry(&self) -> &Carry {
         &self.carry
     }
@@ -167,10 +158,13 @@ impl Records {
     /// itself. If that start fails, neither the binary nor the data can be the cause. The host may then
     /// *step aside*: retry the start without the firewall rules that shut clients out.
     pub fn may_step_aside(&self) -> bool {
-        self.restart().is_some_and(|it| {
-            let start = it.attempts().pending.as_ref().map(|pending| &pending.start);
-            it.task().is_rollback && start.is_some_and(|start| it.leads_to_own_files(start))
-        })
+        let Some(restart) = self.restart() else {
+            return false;
+        };
+        let Some(pending) = &restart.attempts().pending else {
+            return false;
+        };
+        restart.task().is_rollback && restart.leads_to_own_files(&pending.start)
     }
 
     /// Whether `binary` is the last verified one, and the files are already as it left them, so that it
@@ -205,70 +199,11 @@ impl Records {
     /// verification after that restart has no counts and clears `last_reading`, after which this returns
     /// true.
     pub(crate) fn may_go_unchecked(&self) -> bool {
-        let origin = self.restart.iter().flat_map(|it| &it.origin().reading);
-        let mut readings = origin.map(|(reading, _)| reading).chain(&self.last_reading);
-        self.is_uncountable || readings.all(|reading| reading.models.is_empty())
-    }
-
-    /// Returns the models in memory that `binary` kept, if the last rehearsal was its own.
-    pub fn survivors(&self, binary: Digest) -> Option<&BTreeSet<String>> {
-        let (rehearsed, survivors) = self.rehearsed.as_ref()?;
-        (*rehearsed == binary).then_some(survivors)
-    }
-
-    /// Returns what `target` can read of the files of `writer`, if the last rehearsal was of a rollback
-    /// between these two binaries.
-    pub(crate) fn readable(&self, target: Digest, writer: Digest) -> Option<&Reading> {
-        let (binaries, reading) = self.readable.as_ref()?;
-        (*binaries == [target, writer]).then_some(reading)
-    }
-
-    /// Returns what the `status` command shows about the data. After a refused rollback, that includes
-    /// what the rollback would lose, and the command-line options that would allow it.
-    pub fn status(&self) -> DataStatus {
-        let mut status = DataStatus {
-            restorable: self.restorable.clone(),
-            unreadable: self.unreadable(),
-            pending_losses: self.outbox.deferred_losses(),
-            table_gaps: self.table_gaps.clone(),
-            ..DataStatus::default()
-        };
-        if let Some(restart) = &self.restart {
-            status.missing = models_of(restart.missing());
-        }
-        match &self.refused_rollback {
-            Some(Objection::WouldLose {
-                consent,
-                login,
-                losses,
-                ..
-            }) => {
-                let emptied = losses.iter().filter(|loss| self.empties_model(loss));
-                status.rollback_empties = emptied.map(|loss| loss.model.clone()).collect();
-                status.rollback_loses = consent.models.clone();
-                status.rollback_needs_login = Some(login.is_some());
-            }
-            Some(Objection::WouldMissWrites { consent, .. }) => {
-                status.rollback_loses = consent.models.clone();
-                status.rollback_needs_login = Some(false);
-            }
-            Some(Objection::NotRehearsed(why)) => {
-                status.rollback_needs_skip_rehearsal = !why.may_pass()
-            }
-            Some(_) | None => {}
-        }
-        status
-    }
-
-    /// Whether nothing of the model is left after this loss.
-    fn empties_model(&self, loss: &Loss) -> bool {
-        match loss.amount {
-            Amount::Records { missing, total, .. } => missing > 0 && missing == total,
-            // `Uncounted` means that the database does not respond, so its secrets (the `vault` model)
-            // cannot be exported now. All of them are lost unless an earlier export has some.
-            Amount::Uncounted => loss.model == "vault" && self.carry.export().secrets == 0,
-            _ => false,
-        }
+        let has_counts = |reading: &Reading| !reading.models.is_empty();
+        let at_origin = self.restart().and_then(|it| it.origin().reading.as_ref());
+        let was_counted = at_origin.is_some_and(|(reading, _)| has_counts(reading))
+            || self.last_reading().is_some_and(has_counts);
+        self.is_uncountable || !was_counted
     }
 
     /// Returns the carry, the only part of this state that callers change directly. `Carry` has its own
@@ -278,6 +213,7 @@ impl Records {
         &mut self.carry
     }
 
+    /// Turns the data checks on or off. They stay on unless `may_go_unchecked` allows otherwise.
     pub(crate) fn record_countable(&mut self, is_countable: bool) {
         self.is_uncountable = !is_countable && self.may_go_unchecked();
     }
@@ -285,17 +221,17 @@ impl Records {
     /// Records the binary that wrote the files, and its reading. Does nothing while a started binary is
     /// unverified.
     pub fn record_writer(&mut self, writer: Digest, reading: Option<&Reading>) {
-        if !self.has_started() {
-            // The writer may have been installed outside a plan, and may be unable to read some files.
-            // `keep_reader` remembers the previous binary that could read them. `review_unread` updates
-            // the list of unread files, and reports a loss if one has been overwritten or removed.
-            self.keep_reader(writer);
-            if let Some(reading) = reading {
-                self.review_unread(writer, reading);
-            }
-            self.writer = Some(writer);
-            self.last_reading = reading.cloned().or(self.last_reading.take());
+        if self.has_started() {
+            return;
         }
+        // The writer may have been installed outside a plan, and may be unable to read some files.
+        // `keep_reader` and `review_unread` track that.
+        self.keep_reader(writer);
+        if let Some(reading) = reading {
+            self.review_unread(writer, reading);
+            self.last_reading = Some(reading.clone());
+        }
+        self.writer = Some(writer);
     }
 
     /// Records that these models in memory were lost when their process exited. The carry reports the
@@ -314,78 +250,6 @@ impl Records {
             *reading = reading.only(|model| !models.contains(model));
         }
         Ok(())
-    }
-
-    /// Forgets what the last rehearsal showed, so that the trials run again.
-    pub fn forget_rehearsal(&mut self) {
-        (self.rehearsed, self.readable, self.file_history.cleared) = (None, None, None);
-    }
-
-    /// Records two results of the trials behind `start`, the decision to start `target`, so that later
-    /// steps need not repeat those trials: which files of no known model are safe under this change of
-    /// binary, and the target's survivors.
-    pub(crate) fn record_trials(&mut self, writer: Digest, target: Digest, start: &Start) {
-        let cleared = Some(start.cleared_entries.clone()).filter(|it| !it.is_empty());
-        self.file_history.cleared = cleared.map(|it| ([writer, target], it));
-        if let Some(survivors) = &start.survivors {
-            self.rehearsed = Some((target, survivors.clone()));
-        }
-    }
-
-    /// Records a *baseline*: the files that a new release wrote before any client reached it. They hold
-    /// no client's data, so a rollback may discard them.
-    pub(crate) fn record_baseline(&mut self, baseline: Baseline) {
-        self.file_history.add_baseline(baseline);
-    }
-
-    /// Records what the target of a passed rehearsal can read, and forgets an outdated refusal of a
-    /// rollback.
-    pub(crate) fn record_passed_rehearsal(
-        &mut self,
-        task: &DataTask,
-        writer: Digest,
-        start: Start,
-    ) {
-        // A new update is beginning. A stored refusal concerns an earlier plan's rollback, so `status`
-        // must no longer suggest the options that it needed.
-        if !task.is_rollback && !task.policy.rehearse_only && task.target != writer {
-            self.refused_rollback = None;
-        }
-        self.readable = start.readable.map(|it| ([task.target, writer], it));
-    }
-
-    /// Records why a rollback was refused, for `status`. If the refused task is no rollback, this
-    /// clears the stored refusal.
-    pub(crate) fn record_refusal(&mut self, task: &DataTask, objection: &Objection) {
-        self.refused_rollback = task.is_rollback.then(|| objection.clone());
-    }
-
-    /// Forgets the refusal of a rollback when a task begins or ends its restart.
-    ///
-    /// The exception is the *fallback*, in which the host restarts the `current` binary because the
-    /// rollback was refused. The operator still has to decide on that rollback, so `status` must keep
-    /// showing the options that it needs.
-    fn clear_refusal(&mut self, task: &DataTask, current: Digest) {
-        // A plan's tasks have a generation number. The default value marks a task that the host made
-        // itself.
-        let is_fallback = task.policy.recovery
-            && task.generation == Generation::default()
-            && task.target == current;
-        if !is_fallback {
-            self.refused_rollback = None;
-        }
-    }
-
-    /// Forgets the refusal of a rollback if `task` comes from an operator, and not from the host's own
-    /// recovery. This replaces `clear_refusal` for a database that cannot be counted, whose tasks do not
-    /// reach that call.
-    pub(crate) fn supersede_refusal(&mut self, task: &DataTask) {
-        self.refused_rollback.take_if(|_| !task.policy.recovery);
-    }
-
-    /// Forgets the losses that have reached the ledger, and returns whether there were any.
-    pub(crate) fn confirm_reported(&mut self) -> bool {
-        !std::mem::take(&mut self.unreported).is_empty()
     }
 }
 

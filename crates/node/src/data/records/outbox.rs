@@ -1,15 +1,12 @@
-//! The *outbox* holds what the data checks find between planned restarts, such as a loss after a crash. It
-//! keeps each finding until it is in the *ledger*, the durable file from which the host reports to the
-//! cluster.
+//! The *outbox* holds what the data checks find between planned restarts, such as a loss after a crash,
+//! until the ledger has it.
 //!
-//! The outbox is part of `Records`, the stored state of the data checks. A check therefore saves its
-//! progress and its findings in one write. The host gets the findings from `delivery`, waits until the
-//! ledger has them on disk, and then calls `confirm_delivery`. If the daemon is killed in between, a
-//! finding is reported twice, but it is never lost.
+//! The outbox is part of `Records`, so a check saves its progress and its findings in one write. The host
+//! gets the findings from `delivery`, waits until the ledger has them on disk, and then calls
+//! `confirm_delivery`. If the daemon is killed in between, a finding is reported twice, but it is never lost.
 //!
 //! `delivery` also returns the *memory losses*: lost data that a database process held only in memory, such
-//! as secrets. They are not stored in the outbox but in the *carry*, the part of `Records` that tracks the
-//! export of such data before a stop and its import afterwards.
+//! as secrets. They are stored in the `Carry`, and not in the outbox.
 
 use aegis_updates_model::data::{Finding, LostData};
 use serde::{Deserialize, Serialize};

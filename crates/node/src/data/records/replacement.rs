@@ -2,15 +2,9 @@
 //! a plan, for example by a package manager. Such a *replaced* binary has passed no data checks. It may
 //! *skip* a file, which means that it starts without loading it, and later overwrite that file.
 //!
-//! - The *finding* (`Unread`) is such a binary and the files that it skips.
-//! - A *model* is a kind of data, such as `documents`. A *reading* is a count of each model's records.
-//! - The *reader* is the last binary that is known to read all the data.
-//! - The *writer* is the binary that was last seen running on the data.
-//! - A *trial* runs a binary on a private copy of the data.
-//!
-//! `Records` is the host's stored state for the data checks, and contains the finding.
-//! `procedure::replacement` detects the skipped files, and `aegis-updates status` reports them until the
-//! finding ends:
+//! The *reader* is the last binary that is known to read all the data. The *finding* (`Unread`) is a
+//! replaced binary and the files that it skips. `procedure::replacement` detects those files, and
+//! `aegis-updates status` reports them until the finding ends:
 //!
 //! | A finding ends when | Result |
 //! |---|---|
@@ -57,14 +51,19 @@ struct Unread {
 /// binary does not support a model at all (`lacks`) and `reference` has no records in that model, its files
 /// are left out too, because they hold no data.
 pub(crate) fn newly_skipped(reference: &Reading, reading: &Reading) -> ModelFiles {
-    let skipped = |model: &String| {
+    let mut by_model = ModelFiles::new();
+    for model in reading.unread_files.keys().chain(reading.states.keys()) {
+        let Some(skipped) = reading.skipped_files(model) else {
+            continue;
+        };
+        let already_damaged = reference.skipped_files(model).unwrap_or_default();
+        let files = &skipped - &already_damaged;
         let is_unused = reading.lacks(model) && reference.total_with_expiring(model) == Some(0);
-        let excused = reference.skipped_files(model).unwrap_or_default();
-        let files = &reading.skipped_files(model)? - &excused;
-        (!is_unused && !files.is_empty()).then(|| (model.clone(), files))
-    };
-    let models = reading.unread_files.keys().chain(reading.states.keys());
-    models.filter_map(skipped).collect()
+        if !is_unused && !files.is_empty() {
+            by_model.insert(model.clone(), files);
+        }
+    }
+    by_model
 }
 
 impl Replacement {
@@ -83,9 +82,11 @@ impl Records {
     /// reader, or a finding is open. Returns false during a planned restart, which has its own checks, and
     /// for a database whose API cannot count records (`is_uncountable`), which yields no reading to check.
     pub(crate) fn needs_replacement_check(&self, running: Digest, installed: Digest) -> bool {
-        let is_unchanged = self.reader() == Some(running) && installed == running;
-        let has_finding = self.replacement.unread.is_some();
-        self.restart.is_none() && !self.is_uncountable && (!is_unchanged || has_finding)
+        if self.restart.is_some() || self.is_uncountable {
+            return false;
+        }
+        let is_replaced = self.reader() != Some(running) || installed != running;
+        is_replaced || self.replacement.unread.is_some()
     }
 
     /// Returns the finding in the form that `status` reports.
@@ -107,21 +108,26 @@ impl Records {
         if files.is_empty() {
             self.replacement.reader = Some(binary);
         }
-        self.record_unread(binary, true, files);
+        self.record_unread(Unread {
+            binary,
+            has_started: true,
+            files,
+        });
     }
 
     /// Replaces the finding with the `files` that an installed `binary` skipped in a trial, before it has
     /// run on the live files. If it skipped none, the finding ends.
     pub(crate) fn record_installed(&mut self, binary: Digest, files: ModelFiles) {
-        self.record_unread(binary, false, files);
-    }
-
-    fn record_unread(&mut self, binary: Digest, has_started: bool, files: ModelFiles) {
-        self.replacement.unread = (!files.is_empty()).then_some(Unread {
+        self.record_unread(Unread {
             binary,
-            has_started,
+            has_started: false,
             files,
         });
+    }
+
+    /// Replaces the finding with `unread`, or ends it if `unread` has no files.
+    fn record_unread(&mut self, unread: Unread) {
+        self.replacement.unread = Some(unread).filter(|it| !it.files.is_empty());
     }
 
     /// Stores the current reader, before the caller records `writer` as the new writer. Without this,
@@ -148,12 +154,12 @@ impl Records {
         if self.reader() == Some(binary) {
             return;
         }
-        // Choose the cause for any loss that is reported below. If the binary is known to have skipped the
-        // live file, its start caused the loss. If it skipped the file only in a trial, clients may have
-        // deleted that data before the binary started, so the cause is unknown.
-        let cause = match unread.has_started {
-            true => LossCause::Restart,
-            false => LossCause::Unexplained,
+        let cause = if unread.has_started {
+            LossCause::Restart
+        } else {
+            // The binary skipped the file only in a trial, and clients may have deleted that data before
+            // the binary started.
+            LossCause::Unexplained
         };
         for (model, files) in &mut unread.files {
             let Some(skipped) = reading.skipped_files(model) else {
@@ -166,7 +172,11 @@ impl Records {
             files.retain(|file| skipped.contains(file));
         }
         unread.files.retain(|_, files| !files.is_empty());
-        self.record_unread(binary, true, unread.files);
+        self.record_unread(Unread {
+            binary,
+            has_started: true,
+            files: unread.files,
+        });
     }
 
     /// Updates the finding once the planned restart `ended` has verified `binary`.
@@ -176,14 +186,16 @@ impl Records {
     /// files stay in the finding, unless the operator has accepted the loss of their model.
     pub(super) fn settle_replacement(&mut self, ended: &Restart, binary: Digest) {
         let replacement = &mut self.replacement;
+        let mut is_accepted = false;
         if let Some(unread) = &mut replacement.unread {
             let accepted = ended.accepted();
             unread.files.retain(|model, _| !accepted.contains(model));
+            is_accepted = unread.files.is_empty();
+            // A finding about a binary that never started ends too, because the plan has installed `binary`.
+            if is_accepted || !unread.has_started {
+                replacement.unread = None;
+            }
         }
-        let was_accepted = |it: &mut Unread| it.files.is_empty();
-        let is_accepted = replacement.unread.take_if(was_accepted).is_some();
-        // A finding about a binary that never started ends too, because the plan has installed `binary`.
-        replacement.unread.take_if(|it| !it.has_started);
         if replacement.unread.is_some() {
             self.keep_reader(binary);
         } else if is_accepted || ended.origin().binary != binary {

@@ -11,16 +11,13 @@
 //! A copy expires at an *age* of seven days. It begins to age when its plan has ended, and the daemon
 //! adds up the time while it runs. No date is compared, so a clock that jumps deletes nothing.
 //!
-//! The kinds of copies are `BeforeUpdate` (made before a start), `WholeDirectory` (made for
-//! `--back-up-data`), `Replaced` (the files that a restore overwrote) and `Converted` (data in an
-//! older binary's format). `Records` is the stored state of the host's data checks, and a copy's `binary`
-//! is the one that wrote its files.
+//! A copy's `binary` is the one that wrote its files.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained};
 
+use super::Records;
 use super::restart::Attempts;
-use super::{CrashWatch, Records};
 
 impl Records {
     /// Returns the copies that are kept because of a loss or a restore. The value is `None` for a copy
@@ -35,8 +32,8 @@ impl Records {
     pub fn needs(&self, copy: &CopyId) -> bool {
         self.restart().is_some_and(|restart| {
             let Attempts { pending, saved, .. } = restart.attempts();
-            let restores = pending.iter().flat_map(|it| &it.start.restores);
-            let mut restores = restores.chain(restart.restores());
+            let planned = pending.iter().flat_map(|it| &it.start.restores);
+            let mut restores = planned.chain(restart.restores());
             saved.contains(copy) || restores.any(|restore| restore.copy == *copy)
         })
     }
@@ -58,14 +55,15 @@ impl Records {
         // `record_rollback_target` adds the entry once no rollback can.
         let is_rollback_target =
             copy.kind == CopyKind::WholeDirectory && !self.copy_ages_ms.contains_key(&copy.id);
-        is_rollback_target || self.retained.get(&copy.id) == Some(&None) || self.is_unknown(copy)
+        let preserves_loss = self.retained.get(&copy.id) == Some(&None);
+        is_rollback_target || preserves_loss || self.is_unknown(copy)
     }
 
     /// Whether the copy's number is higher than any that this `Records` has assigned. The copy was then
     /// made before `Records` was reset, for example by `node leave`. It may preserve data that the database
     /// has lost, and the reset has erased any note of that.
     fn is_unknown(&self, copy: &CopyInfo) -> bool {
-        copy.id.number() > Some(self.last_copy)
+        copy.id.number().is_some_and(|it| it > self.last_copy)
     }
 
     /// Whether nothing may remove the copy before it expires.
@@ -77,44 +75,52 @@ impl Records {
 
     /// Whether the copy may be deleted before it expires, to free disk space.
     pub(crate) fn is_spare(&self, copy: &CopyInfo) -> bool {
-        let is_expendable = match copy.kind {
+        let must_stay = self.is_in_use(copy) || self.is_protected(&copy.id) || self.is_held(copy);
+        self.is_of_expendable_kind(copy) && !must_stay
+    }
+
+    fn is_of_expendable_kind(&self, copy: &CopyInfo) -> bool {
+        match copy.kind {
             CopyKind::Converted => true,
             // The restore of a `--back-up-data` copy discards all later writes, and saves the overwritten
-            // files as a `Replaced` copy without a number. That copy is not spare, because it may be the
-            // only place that has those writes.
+            // files as a `Replaced` copy without a number. That copy may be the only place that has those
+            // writes.
             CopyKind::Replaced => copy.id.number().is_some(),
             // The copy from before the latest update must stay. If `update_copy` names it, `is_protected`
-            // keeps it below. Otherwise it could be any copy of a binary other than the current one
-            // (`writer`), so none of those is spare.
+            // keeps it. Otherwise it could be any copy of a binary other than the current writer.
             CopyKind::BeforeUpdate | CopyKind::WholeDirectory => {
                 self.update_copy.is_some() || copy.binary == self.writer
             }
-        };
+        }
+    }
+
+    /// Whether the restart or the plan in progress may still restore the copy.
+    fn is_in_use(&self, copy: &CopyInfo) -> bool {
         let task = self.restart().map(|it| it.task());
         // A rollback in progress may restore any copy that its target binary wrote.
-        let serves_rollback = copy.kind != CopyKind::Converted
-            && copy.kind != CopyKind::Replaced
-            && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
-        // After an update, the host watches the new process until the plan ends. If that process crashes
-        // and loses data, the copy that the watch names may be needed to recover the data.
-        let watch = self.crash_watch().filter(|it| !it.has_plan_ended());
-        let is_watched = watch.and_then(CrashWatch::copy) == Some(&copy.id);
-        let is_in_use = serves_rollback || is_watched || self.needs(&copy.id);
-        is_expendable && !is_in_use && !self.is_protected(&copy.id) && !self.is_held(copy)
+        let serves_rollback =
+            matches!(copy.kind, CopyKind::BeforeUpdate | CopyKind::WholeDirectory)
+                && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
+        // Until its plan ends, the new process may crash and lose data that the watch's copy has.
+        let is_watched = self
+            .crash_watch()
+            .is_some_and(|it| !it.has_plan_ended() && it.copy() == Some(&copy.id));
+        serves_rollback || is_watched || self.needs(&copy.id)
     }
 
     /// Whether the copy has aged for seven days, and is not held.
     pub(crate) fn has_expired(&self, copy: &CopyInfo) -> bool {
-        self.copy_ages_ms.get(&copy.id) >= Some(&COPY_KEPT_MS) && !self.is_held(copy)
+        let age_ms = self.copy_ages_ms.get(&copy.id);
+        age_ms.is_some_and(|it| *it >= COPY_KEPT_MS) && !self.is_held(copy)
     }
 
-    /// Adds `elapsed_ms` to the age of each copy that has one. If the plan `has_ended`, the other
+    /// Adds `elapsed_ms` to the age of each copy that has one. If `has_plan_ended`, the other
     /// copies begin to age, unless they are held.
-    pub(crate) fn add_age(&mut self, copies: &[CopyInfo], elapsed_ms: u64, has_ended: bool) {
+    pub(crate) fn add_age(&mut self, copies: &[CopyInfo], elapsed_ms: u64, has_plan_ended: bool) {
         for copy in copies {
             if let Some(age_ms) = self.copy_ages_ms.get_mut(&copy.id) {
                 *age_ms = age_ms.saturating_add(elapsed_ms).min(COPY_KEPT_MS);
-            } else if has_ended && !self.is_held(copy) {
+            } else if has_plan_ended && !self.is_held(copy) {
                 self.copy_ages_ms.insert(copy.id.clone(), 0);
             }
         }

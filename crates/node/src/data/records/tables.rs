@@ -3,8 +3,7 @@
 //!
 //! Between plans, the host regularly compares each table's row count with the peers'. A table is
 //! *level* if every node has the same count. If a table was level before an outage and differs
-//! afterwards, the node has missed writes, and the difference in rows is a *gap*. A *run* is the life
-//! of one database process. `Records` is the stored state of the host's data checks.
+//! afterwards, the node has missed writes, and the difference in rows is a *gap*.
 
 use std::collections::BTreeSet;
 

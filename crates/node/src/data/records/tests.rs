@@ -1,7 +1,9 @@
 //! Tests the transitions of a restart, and its stored form.
 
 use aegis_updates_model::data::carry::{Exported, MemoryState};
-use aegis_updates_model::data::{Action, Amount, Consent, CopyId, Fence, Loss, Restore};
+use aegis_updates_model::data::{
+    Action, Amount, Consent, CopyId, DataTask, Fence, Loss, Restore, Start,
+};
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use serde_json::{Value, json};
 

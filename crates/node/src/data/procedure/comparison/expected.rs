@@ -1,14 +1,9 @@
 //! Works out what a restarted database should hold, and which losses do not keep it out of rotation.
 //! `Check::compare` then judges the database's actual record counts against both.
 //!
-//! Records are counted by *model* (a kind of data). A model that was restored from a *copy* of the data
-//! directory should hold what that copy held. Any other model should hold what it held at the *origin*,
-//! the last verified state before the restart. The origin consists of the binary that ran then, its
-//! record counts, and normally a copy of its files. A restart can have several *attempts*, such as an
-//! update and its rollback.
-//!
-//! A *fence* is an unbroken period in which clients are shut out. Each expected count has a `Basis`,
-//! which determines what it means if the restarted database has fewer records:
+//! A model that was restored from a copy should hold what that copy held. Any other model should hold what
+//! it held at the origin. Each expected count has a `Basis`, which determines what it means if the
+//! restarted database has fewer records:
 //!
 //! | Basis | Since the expected count was taken | Fewer records |
 //! |---|---|---|
@@ -181,18 +176,17 @@ impl<H: DataHost> Check<'_, H> {
 /// Returns the basis of a count that was taken during the fence `then`, if the current fence is `now`.
 /// The count is exact only if clients were shut out for the whole time in between.
 fn basis_between(then: Option<&Fence>, now: Option<&Fence>) -> Basis {
-    match is_same_hold(then, now) {
-        true => Basis::Exact,
-        false => Basis::Drained,
+    if is_same_hold(then, now) {
+        Basis::Exact
+    } else {
+        Basis::Drained
     }
 }
 
 fn restored_models(restart: &Restart) -> BTreeSet<String> {
-    let lists = restart
-        .restores()
-        .iter()
-        .flat_map(|restore| &restore.models);
-    lists.flatten().cloned().collect()
+    let restores = restart.restores().iter();
+    let selections = restores.filter_map(|restore| restore.models.as_ref());
+    selections.flatten().cloned().collect()
 }
 
 /// Whether a restore may have discarded a write-ahead log, because it replaced files of no known model. A

@@ -1,16 +1,9 @@
-//! Runs the trials that a `Check` needs. A `Check` compares the database's record counts from before and
-//! after a restart, and *fails the node* if records are missing, which can lead to a rollback.
-//!
-//! A *trial* starts a binary on a scratch copy of some files, and returns its `Reading`: the record counts
-//! of each *model* (kind of data).
-//!
-//! A trial serves one of two purposes here:
+//! Runs the trials that the comparison after a restart needs. A trial serves one of two purposes here:
 //!
 //! - It replaces a count that could not be taken from the running database (`read`, `read_origin`).
 //! - A *control* trial shows whether a rollback would recover records that are missing (`add_controls`).
 //!   If it would not, for example because they have expired, there is no reason to fail the node.
 //!
-//! The *origin* is the state before the restart: the last verified binary, and the copy of its files.
 //! `self.binary` is the binary that runs now.
 
 use std::collections::BTreeSet;
@@ -64,15 +57,7 @@ impl<H: DataHost> Check<'_, H> {
             }
             if let Some((copy, reader)) = part.source.clone() {
                 let trial = Trial::new(&Files::Copy(copy), &[reader]);
-                let may_be_harmless = |loss| is_explained(loss, &part.reading, &part.reading);
-                let outcome = match self.control_trial(&trial).await {
-                    // The trial broke off. Without a control, the missing records count as lost. If expiry
-                    // or a client's deletion could explain all of them, that would be unfair to the
-                    // release, so return the error, which makes the host repeat the check.
-                    Err(why) if verdict.missing.iter().all(may_be_harmless) => return Err(why),
-                    outcome => outcome.unwrap_or_default(),
-                };
-                let recovered = outcome.reading().ok();
+                let recovered = self.recoverable(&trial, part, verdict).await?;
                 part.control = recovered.map(|it| it.only(|model| shrunk.contains(model)));
                 // If a part has a `source` but no control, the comparison assumes that a rollback would
                 // recover its records, and fails the node. After a restart of the same binary or a
@@ -93,11 +78,29 @@ impl<H: DataHost> Check<'_, H> {
         Ok(())
     }
 
+    /// Runs the control `trial` of `part`, and returns its reading, if it yields one.
+    async fn recoverable(
+        &mut self,
+        trial: &Trial,
+        part: &Expected,
+        verdict: &Verdict,
+    ) -> Result<Option<Reading>, DataError> {
+        let may_be_harmless = |loss| is_explained(loss, &part.reading, &part.reading);
+        let outcome = match self.control_trial(trial).await {
+            // The trial broke off. Without a control, the missing records count as lost. If expiry or a
+            // client's deletion could explain all of them, that would be unfair to the release, so return
+            // the error, which makes the host repeat the check.
+            Err(why) if verdict.missing.iter().all(may_be_harmless) => return Err(why),
+            outcome => outcome.unwrap_or_default(),
+        };
+        Ok(outcome.reading().ok().cloned())
+    }
+
     /// Counts the origin's copy in a trial. This is needed if the host could not count the database before
     /// the restart. It tries the origin's binary first and, if that does not start, the binary that runs
     /// now.
     ///
-    /// Returns the reading, with the ID of the period without clients (`fence`) in which the copy was made.
+    /// Returns the reading, with the fence in which the copy was made.
     /// Returns `None` if there is no copy or neither binary yields a reading.
     pub(super) async fn read_origin(&mut self) -> Result<Option<Counted>, DataError> {
         let origin = self.restart.origin();

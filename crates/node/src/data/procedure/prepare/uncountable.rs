@@ -5,10 +5,8 @@
 //! that update restores the copy. All writes since the copy are then lost, so the operator must accept that
 //! loss.
 //!
-//! A *task* is the update, restart or rollback that is being prepared. `self.records` is the host's stored
-//! state for the data checks. It includes an entry for the restart in progress, which a failed attempt can
-//! leave behind. If that attempt was interrupted while it restored a copy, the entry marks the data files
-//! as *half restored*: a mix of the copy and the newer files.
+//! If an earlier attempt was interrupted while it restored that copy, the recorded restart marks the data
+//! files as *half restored*: a mix of the copy and the newer files.
 
 use std::collections::BTreeSet;
 
@@ -26,10 +24,9 @@ use crate::data::procedure::step::Step;
 impl<H: DataHost> Step<'_, H> {
     /// Records that the database is uncountable, if a second trial confirms it. Otherwise refuses the task.
     ///
-    /// A *trial* starts binaries on a scratch copy of the data and counts the records. The caller's trial
-    /// could not count, but it included the new release, which alone may be the cause. A faulty release
-    /// must not turn the checks off. This function therefore runs `verified_alone`, a trial of only the
-    /// binary that the node is known to work with.
+    /// The caller's trial could not count, but it included the new release, which alone may be the cause. A
+    /// faulty release must not turn the checks off. This function therefore runs `verified_alone`, a trial
+    /// of only the binary that the node is known to work with.
     pub(super) async fn confirm_uncountable(
         &mut self,
         task: &DataTask,
@@ -61,15 +58,14 @@ impl<H: DataHost> Step<'_, H> {
         task: &DataTask,
     ) -> Result<Prepared, Objection> {
         let Some(copy) = self.copy_to_restore(task).await? else {
-            // There is nothing to restore or to compare, so delete the entry of any earlier attempt. If
-            // that entry says "half restored", the files can no longer be repaired anyway: an earlier check
-            // (`require_repair`) lets such a task through only if the partly restored copy is gone.
+            // There is nothing to restore or to compare, so drop any earlier restart. If that left the files
+            // half restored, no repair is possible: `require_repair` lets this task through only if the
+            // partly restored copy is gone.
             self.records.drop_restart();
             return Ok(Prepared::default());
         };
-        // Delete the entry of an earlier attempt, unless it says "half restored". This task may still be
-        // cancelled before its own restore begins, and the host must then still know that the files are
-        // mixed.
+        // Drop an earlier restart, unless it left the files half restored. This task may be cancelled before
+        // its own restore begins, and the host must then still know that the files are mixed.
         if !self.records.is_half_restored() {
             self.records.drop_restart();
         }
@@ -89,12 +85,11 @@ impl<H: DataHost> Step<'_, H> {
     /// which restores selected kinds of data (*models*), because the host does not know which of this
     /// database's files belong to which model.
     async fn copy_to_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
-        // The host stores why it last refused a rollback. If an operator has requested this task, that
-        // reason is outdated, so forget it.
         self.records.supersede_refusal(task);
-        let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
-            true => self.host.copies().await?,
-            false => Vec::new(),
+        let copies = if task.is_rollback && task.policy.restore_copy.is_none() {
+            self.host.copies().await?
+        } else {
+            Vec::new()
         };
         match choose_restore(task, &copies) {
             // `UnreadableModels` is a rollback without a `--back-up-data` copy. It would restore the models

@@ -1,24 +1,20 @@
-//! Converts a `Restart`, the state of a database restart in progress, to and from its flat form in
-//! `state.json`.
+//! Converts a `Restart` to and from its flat form in `state.json`.
 //!
-//! In memory, a `Restart` is an enum, so that invalid combinations cannot occur. It is `Planned` until
-//! the data checks allow a binary to start, and `Started` from then until the data is verified. The file
-//! keeps the flat fields that earlier releases of aegis-updates wrote, so that an upgraded daemon can
-//! resume a restart that its predecessor began.
+//! In memory, a `Restart` is an enum, so that invalid combinations cannot occur. The file keeps the flat
+//! fields that earlier releases of aegis-updates wrote, so that an upgraded daemon can resume a restart
+//! that its predecessor began.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Fence, Loss, Restore};
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use serde::{Deserialize, Serialize};
 
-use super::restart::{Attempts, LiveFiles, Restart, Started};
+use super::{Attempts, LiveFiles, Restart, Started};
 
 /// The stored form of a `Restart`. The fields after `started` come from `Started`, and are empty for
 /// `Restart::Planned`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stored {
-    /// What both variants hold: the last verified state of the data, and the latest *task* (the update,
-    /// restart or rollback that asks for a start).
     #[serde(flatten)]
     attempts: Attempts,
     /// The binary that was allowed to start, or `None` for `Restart::Planned`.
@@ -48,17 +44,17 @@ impl From<Stored> for Restart {
         let Some(binary) = stored.started else {
             return Self::Planned(stored.attempts);
         };
-        let files = match (stored.unfinished.last(), stored.restores.last()) {
-            _ if !stored.restores_backup => LiveFiles::Unverified {
+        let files = if stored.restores_backup {
+            match (stored.unfinished.last(), stored.restores.last()) {
+                (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
+                (None, Some(backup)) => LiveFiles::BackupRestored(backup.clone()),
+                (None, None) => LiveFiles::BackupAbandoned,
+            }
+        } else {
+            LiveFiles::Unverified {
                 restores: stored.restores,
                 unfinished: stored.unfinished,
-            },
-            // The remaining arms are for a restart that restores the backup. That restore is in progress
-            // while it is in `unfinished`, and complete once it is only in `restores`. It is in neither
-            // list if it was abandoned, because an operator started the database before it completed.
-            (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
-            (None, Some(backup)) => LiveFiles::BackupRestored(backup.clone()),
-            (None, None) => LiveFiles::BackupAbandoned,
+            }
         };
         let started = Started {
             binary,

@@ -1,34 +1,44 @@
 //! Defines `Restart`, what the host stores about a database restart whose data is not verified yet, and the
-//! queries on it. The module `transitions` changes it.
+//! queries on it. Each step of the data checks reads it, and so can resume after a crash of the daemon.
 //!
-//! In a restart, the step `protect` counts the database's records and decides what to restore. The host
-//! then stops the database, copies or restores its files, and starts a binary. Finally the step `verify`
-//! compares the data with the earlier count. Each step reads the `Restart`, so it can resume after a crash
-//! of the daemon.
+//! One restart can have several *attempts*, each with its own `DataTask`: an update that fails, its retry
+//! and its rollback all share one origin. An attempt is *withdrawn* if its plan is cancelled or reverted
+//! before the database stops. Its *consent* is the losses that the operator accepts with `--accept-loss`.
 //!
-//! - The *origin* is the last verified state: the binary, its count (a *reading*) and its copy.
-//! - An *attempt* is one task that tries to start a binary, its *target*: an update, a retry or a rollback.
-//!   It is *withdrawn* if its plan is cancelled or reverted before the database stops.
-//! - A *model* is a kind of data, such as `sql` or `documents`.
-//! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`. A `DataPolicy` holds it.
-//! - A *fence* identifies a period in which clients were shut out. If two moments have the same
-//!   fence, no client wrote in between.
+//! The submodules change the restart, usually in this order. A change that returns `WrongState` has had no
+//! effect.
+//!
+//! | Module | Method | Meaning |
+//! |---|---|---|
+//! | `plan` | `begin_attempt` | A task is about to stop the database |
+//! | `plan` | `record_decision` | The host has decided which files to restore |
+//! | `start` | `record_start` | The host has copied the data directory, and the restores may begin |
+//! | `start` | `end_restores` | The target may start |
+//! | `verification` | `end_compared` | The data has passed the comparison |
+
+mod plan;
+mod start;
+mod stored;
+mod verification;
 
 use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Amount, CopyId, DataTask, Fence, Finding, Loss, Reading, Restore, Start,
+    Amount, CopyId, DataTask, Fence, Finding, Loss, Reading, Restore, Start, WrongState,
 };
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use serde::{Deserialize, Serialize};
 
 use self::LiveFiles::{BackupAbandoned, BackupRestored, RestoringBackup, Unverified};
+pub(crate) use self::start::RestoresEnd;
+use self::stored::Stored;
+use super::Records;
 
 /// A restart in progress. It lasts from the last count of verified data until the node is verified again.
 /// Retries, new plans and rollbacks in that time are attempts of the same restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "super::Stored", into = "super::Stored")]
+#[serde(from = "Stored", into = "Stored")]
 pub enum Restart {
     /// No binary has been started yet, so the files are as the origin's binary left them. This state ends
     /// with a start, or when `verify` finds that the attempt was withdrawn.
@@ -151,6 +161,11 @@ impl Restart {
         attempts
     }
 
+    const fn attempts_mut(&mut self) -> &mut Attempts {
+        let (Self::Planned(attempts) | Self::Started(attempts, _)) = self;
+        attempts
+    }
+
     pub(super) fn started(&self) -> Option<&Started> {
         match self {
             Self::Planned(_) => None,
@@ -246,18 +261,20 @@ impl Restart {
     /// Whether `binary` is the origin's binary and is on its *own files*: the live files hold nothing that
     /// another binary has written, and no restore is incomplete.
     pub(crate) fn has_own_files(&self, binary: Digest) -> bool {
-        let is_back = |it: &Started| it.binary == binary && it.is_back_on_own_files;
-        binary == self.origin().binary && self.started().is_none_or(is_back) && self.is_restored()
+        let are_files_its_own = match self {
+            Self::Planned(_) => true,
+            Self::Started(_, started) => started.binary == binary && started.is_back_on_own_files,
+        };
+        binary == self.origin().binary && are_files_its_own && self.is_restored()
     }
 
     /// Whether `has_own_files` will hold for the task's target once `start` is carried out.
     pub(super) fn leads_to_own_files(&self, start: &Start) -> bool {
         let target = self.task().target;
-        // The three cases: nothing is restored, so the files must already be the target's own. One restore
-        // brings back all of the origin's files, so the target must be the origin's binary. Any other
-        // restore gives the target its own files only if it restores the backup.
         match &start.restores[..] {
+            // Nothing is restored, so the files must already be the target's own.
             [] => self.has_own_files(target),
+            // All of the origin's files come back.
             [_] if start.returns_to_origin() => target == self.origin().binary,
             _ => start.restores_backup,
         }
@@ -291,8 +308,10 @@ impl Restart {
     /// took effect, that is the consent of the earlier start, and not the rollback's.
     pub(crate) fn policy_for(&self, running: Digest) -> DataPolicy {
         let is_withdrawn = self.task().is_rollback && !self.is_rollback(running);
+        if !is_withdrawn {
+            return self.task().policy.clone();
+        }
         match self {
-            _ if !is_withdrawn => self.task().policy.clone(),
             Self::Started(_, started) => started.policy.clone(),
             Self::Planned(_) => DataPolicy::default(),
         }
@@ -301,12 +320,32 @@ impl Restart {
     /// Returns the pending decision, if it was made for this binary.
     pub(crate) fn pending_for(&self, binary: Digest) -> Option<&Pending> {
         let Attempts { task, pending, .. } = self.attempts();
-        pending.as_ref().filter(|_| task.target == binary)
+        if task.target != binary {
+            return None;
+        }
+        pending.as_ref()
     }
 
     /// Whether the host still has to make the origin's copy from the live files. That is so if the copy
     /// does not exist yet, and the origin's binary is the last one that ran on those files.
     pub(crate) fn needs_origin_copy(&self) -> bool {
         self.origin().copy.is_none() && self.last_binary() == self.origin().binary
+    }
+}
+
+impl Records {
+    fn restart_mut(&mut self) -> Result<&mut Restart, WrongState> {
+        self.restart.as_mut().ok_or(WrongState::NoRestart)
+    }
+
+    fn attempts_mut(&mut self) -> Result<&mut Attempts, WrongState> {
+        Ok(self.restart_mut()?.attempts_mut())
+    }
+
+    fn started_mut(&mut self) -> Result<(&mut Attempts, &mut Started), WrongState> {
+        match self.restart_mut()? {
+            Restart::Started(attempts, started) => Ok((attempts, started)),
+            Restart::Planned(_) => Err(WrongState::NotStarted),
+        }
     }
 }

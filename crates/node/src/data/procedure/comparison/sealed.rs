@@ -1,0 +1,46 @@
+//! Lets a restarted node serve although its vault is *sealed*: it neither returns nor accepts a secret
+//! until an operator enters its passphrase.
+//!
+//! The comparison lists such a vault as a loss, which would keep clients out. But an operator can unseal
+//! it only once clients are let in. The import stays due, and the export is kept until the vault has been
+//! seen to hold every secret.
+
+use aegis_updates_model::data::{Amount, DataError, Files, Finding, Loss, Trial};
+
+use super::Check;
+use crate::data::decision::Verdict;
+use crate::data::procedure::host::DataHost;
+
+impl<H: DataHost> Check<'_, H> {
+    /// Replaces the loss of a sealed vault in `verdict` with a note. The loss stays if the new release may
+    /// have sealed the vault, and a rollback can undo that.
+    pub(crate) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), DataError> {
+        let Some(loss) = verdict.missing.iter().find(|it| is_sealed(it)) else {
+            return Ok(());
+        };
+        let model = loss.model.clone();
+        if self.restart.can_roll_back(self.binary) && !self.is_sealed_at_origin(&model).await? {
+            return Ok(());
+        }
+        let Verdict { missing, findings } = verdict;
+        missing.retain(|loss| loss.model != model);
+        findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
+        findings.push(Finding::NotImported(DataError::sealed()));
+        Ok(())
+    }
+
+    /// Whether a trial shows that the origin's binary also starts with `model` sealed on the origin's copy.
+    async fn is_sealed_at_origin(&mut self, model: &str) -> Result<bool, DataError> {
+        let origin = self.restart.origin();
+        let Some((copy, _)) = origin.copy.clone() else {
+            return Ok(false);
+        };
+        let trial = Trial::new(&Files::Copy(copy), &[origin.binary]);
+        let outcome = self.control_trial(&trial).await?;
+        Ok(outcome.reading().is_ok_and(|it| it.sealed.contains(model)))
+    }
+}
+
+fn is_sealed(loss: &Loss) -> bool {
+    matches!(&loss.amount, Amount::NotServed { why, .. } if *why == DataError::sealed())
+}
