@@ -1,25 +1,16 @@
 //! Builds, reads and writes the *export*: the file that carries the secrets in Aegis's vault, and the
-//! settings of its shield (its request filter), across a restart. The host writes the export before a stop,
-//! and *imports* it into the next process. The file is encrypted, and its content never appears in a log or
-//! an error.
+//! settings of its *shield* (its request filter), across a restart. The file is encrypted, and its content
+//! never appears in a log or an error.
 //!
-//! - `Carried` is the file's content. `Carry` is a separate record of how much was exported, and of whether
-//!   the import is still due.
-//! - A value named `left` lists the data that the host could not export, and that a stop would lose. That
-//!   includes the vault's transit keys (encryption keys that never leave it), and every secret while the
-//!   vault is sealed (locked until an operator enters its passphrase).
-//! - `ExportMode::Replace` overwrites the earlier export. `Merge` adds to it, and is used while the earlier
-//!   export still awaits its import. `Probe` only finds out what could be exported.
-//!
-//! After a stop outside a plan, such as a reboot, clients can reach the new process before the import. An
-//! application may then give a secret a new value. The import keeps that new value, and saves the exported
-//! one in `REPLACED_FILE`, where an operator can read it.
+//! `Carried` is the file's content. `Carry` is a separate record of how much was exported, and of whether
+//! the import into the next process is still due. While it is, a new export adds to the earlier one
+//! (`ExportMode::Merge`) instead of overwriting it (`ExportMode::Replace`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::aegis::{Aegis, Secrets, Shield, TRANSIT_KEYS, VAULT_MODEL};
-use aegis_updates_host_os::{files, json_file, run_blocking, shell_quote};
+use aegis_updates_host_database::aegis::{Aegis, Secrets, Shield, VAULT_MODEL};
+use aegis_updates_host_os::{files, json_file, run_blocking};
 use aegis_updates_model::data::carry::{Carry, Export, ExportMode, Exported};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Amount, Loss};
@@ -27,13 +18,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::encryption::{Encrypted, ExportKey};
+pub(crate) use super::replaced::{REPLACED_FILE, add_replaced};
+use super::vault::VaultContent;
 use crate::migration::StoredExport;
 use crate::protection::launcher::Helper;
 
 pub(crate) const FILE: &str = "carried.json";
-pub(crate) const REPLACED_FILE: &str = "replaced-secrets.json";
-/// The script with which an operator decrypts these files. The package and the tarball install it.
-const READ_SCRIPT: &str = "/usr/share/doc/aegis-updates/docs/runbooks/read_export.py";
 
 /// The decrypted content of the export.
 #[derive(Default, Serialize, Deserialize)]
@@ -44,16 +34,6 @@ pub(crate) struct Carried {
     /// imported.
     #[serde(default)]
     pub replaced: Secrets,
-}
-
-/// The content of `REPLACED_FILE`: the exported values of the secrets that an application set again before
-/// the import. The host never imports this file, so it cannot overwrite a newer secret.
-#[derive(Default, Serialize, Deserialize)]
-struct Replaced {
-    secrets: BTreeMap<String, BTreeSet<String>>,
-    /// The file's earlier text, if it was invalid or could not be decrypted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    unparsed: Option<String>,
 }
 
 /// Returns `path`, and the temporary file that an interrupted write of `path` leaves behind.
@@ -114,10 +94,10 @@ impl Carried {
 
     /// Encrypts this export. Returns `None` if it holds no secrets and no settings. Blocking.
     pub(crate) fn encrypt(&self, key: &ExportKey) -> Result<Option<Encrypted>, DataError> {
-        match self.summary().is_empty() {
-            true => Ok(None),
-            false => key.encrypt(self).map(Some),
+        if self.summary().is_empty() {
+            return Ok(None);
         }
+        key.encrypt(self).map(Some)
     }
 
     /// Passes on `earlier`, the result of reading the existing export, with one exception. If that export's
@@ -125,13 +105,14 @@ impl Carried {
     /// error, so that a new export can replace the file.
     ///
     /// The export is still needed if it has secrets that the vault cannot supply: either their import is
-    /// still due, or the vault refuses to return its secrets, as `left` shows.
+    /// still due, or the vault refuses to be read.
     pub(super) fn or_obsolete(
         earlier: Result<Self, DataError>,
         carry: &Carry,
-        left: &[Loss],
+        unexportable: &[Loss],
     ) -> Result<Self, DataError> {
-        let is_needed = carry.export().secrets > 0 && (carry.is_import_due() || is_unread(left));
+        let has_secrets = carry.export().secrets > 0;
+        let is_needed = has_secrets && (carry.is_import_due() || has_vault_refused(unexportable));
         match earlier {
             Err(DataError::ExportKeyLost { .. }) if !is_needed => Ok(Self::default()),
             earlier => earlier,
@@ -145,155 +126,90 @@ impl Carried {
         }
     }
 
-    /// Builds the next export from this earlier one, and returns it with a summary for `Carry`. The
-    /// secrets come from the result of `read_vault`, and the shield's settings are read here.
-    pub(crate) async fn renew(
+    /// Builds the next export from this earlier one, and returns it with a summary for `Carry`.
+    pub(super) async fn renew(
         mut self,
         aegis: &Aegis,
-        (secrets, left): (Secrets, Vec<Loss>),
+        vault: VaultContent,
         mode: ExportMode,
         carry: &Carry,
     ) -> Result<(Self, Exported), DataError> {
-        let (shield, settings_refusal) = match aegis.read_shield().await {
-            Ok(shield) => (Some(shield), None),
-            Err(why) => (None, shield_refusal(why, carry.export().has_settings)?),
-        };
-        match shield {
-            // Keep the exported settings if the shield cannot be read. A new release may have broken the
-            // shield's API, and its rollback must still be able to import the settings.
-            None if carry.export().has_settings => {}
-            shield => {
-                let earlier = std::mem::replace(&mut self.shield, shield.unwrap_or_default());
-                if mode == ExportMode::Merge {
-                    self.shield.add_missing(earlier);
-                }
-            }
-        }
+        let recorded = carry.export();
+        let settings_refusal = self.renew_shield(aegis, mode, recorded).await?;
+
         // If the file has fewer secrets than were exported, it was damaged or deleted. In a merge, those
         // secrets had not been imported yet, so they are lost.
-        let has_shrunk = self.summary().secrets < carry.export().secrets;
-        let lost = (mode == ExportMode::Merge && has_shrunk).then(|| VAULT_MODEL.to_owned());
-        // Drop the earlier secrets, so that an import does not bring back secrets that clients have
-        // deleted. But keep them in a merge, or if the vault refuses to be read: the export is then their
-        // only copy.
-        if mode != ExportMode::Merge && !(is_unread(&left) && carry.export().secrets > 0) {
-            (self.secrets, self.replaced) = Default::default();
+        let mut lost = BTreeSet::new();
+        if mode == ExportMode::Merge && self.summary().secrets < recorded.secrets {
+            lost.insert(VAULT_MODEL.to_owned());
         }
-        // The vault's current values win. An earlier value that differs moves to `replaced`.
-        for (name, value) in secrets.0 {
-            if let Some(earlier) = self
-                .secrets
-                .0
-                .insert(name.clone(), value.clone())
-                .filter(|it| *it != value)
+        // Drop the earlier secrets, so that an import does not bring back those that clients have deleted.
+        let is_only_copy = mode == ExportMode::Merge
+            || (recorded.secrets > 0 && has_vault_refused(&vault.unexportable));
+        if !is_only_copy {
+            self.secrets = Secrets::default();
+            self.replaced = Secrets::default();
+        }
+        self.add_secrets(vault.secrets);
+
+        let exported = Exported {
+            export: self.summary(),
+            left: vault.unexportable,
+            settings_refusal,
+            lost,
+        };
+        Ok((self, exported))
+    }
+
+    /// Reads the shield's current settings into this export. Returns why it lacks them, if the operator
+    /// should know.
+    async fn renew_shield(
+        &mut self,
+        aegis: &Aegis,
+        mode: ExportMode,
+        recorded: Export,
+    ) -> Result<Option<DataError>, DataError> {
+        match aegis.read_shield().await {
+            Ok(shield) => {
+                self.set_shield(shield, mode);
+                Ok(None)
+            }
+            Err(why) => {
+                let refusal = shield_refusal(why, recorded.has_settings)?;
+                // Keep any exported settings. A new release may have broken the shield's API, and its
+                // rollback must still be able to import them.
+                if !recorded.has_settings {
+                    self.set_shield(Shield::default(), mode);
+                }
+                Ok(refusal)
+            }
+        }
+    }
+
+    fn set_shield(&mut self, shield: Shield, mode: ExportMode) {
+        let earlier = std::mem::replace(&mut self.shield, shield);
+        if mode == ExportMode::Merge {
+            self.shield.add_missing(earlier);
+        }
+    }
+
+    /// Adds the vault's `current` values. An earlier value that differs moves to `replaced`.
+    fn add_secrets(&mut self, current: Secrets) {
+        for (name, value) in current.0 {
+            if let Some(earlier) = self.secrets.0.insert(name.clone(), value.clone())
+                && earlier != value
             {
                 self.replaced.0.entry(name).or_insert(earlier);
             }
         }
-        let export = self.summary();
-        Ok((
-            self,
-            Exported {
-                export,
-                left,
-                settings_refusal,
-                lost: BTreeSet::from_iter(lost),
-            },
-        ))
     }
 }
 
-/// Whether the vault refused to return its secrets.
-fn is_unread(left: &[Loss]) -> bool {
-    left.iter()
+/// Whether the vault refused to return its secrets, for example because it is sealed.
+fn has_vault_refused(unexportable: &[Loss]) -> bool {
+    unexportable
+        .iter()
         .any(|it| matches!(it.amount, Amount::NotServed { .. }))
-}
-
-/// Returns the result of an export that could not be renewed, because the existing file is still needed and
-/// cannot be decrypted. The file stays unchanged.
-///
-/// The import of that file will fail, so the result lists its secrets in `left`. The operator must then
-/// accept their loss before a restart, and the failed import does not count against the new release.
-pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> Exported {
-    let total = carry.export().secrets;
-    Exported {
-        export: match mode {
-            ExportMode::Probe => Export::default(),
-            ExportMode::Replace | ExportMode::Merge => carry.export(),
-        },
-        left: vec![Loss::new(VAULT_MODEL, Amount::NotServed { total, why })],
-        ..Exported::default()
-    }
-}
-
-/// Describes what an export would hold, for `ExportMode::Probe`. In that mode `read_vault` reads at most
-/// one secret, so the number of secrets comes from the vault's status. That number is only for display.
-pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) -> Exported {
-    let mut export = Export::default();
-    if !secrets.0.is_empty() {
-        export.secrets = aegis.vault_status().await.map_or(0, |it| it.secret_count);
-    }
-    export.has_settings = aegis.read_shield().await.is_ok_and(|it| !it.is_default());
-    Exported {
-        export,
-        left,
-        ..Exported::default()
-    }
-}
-
-/// Adds to `REPLACED_FILE` the exported values that newer ones have replaced, so that an operator can
-/// still read them. `values` holds those that a merge overwrote, and those that the import skipped.
-pub(super) async fn keep_replaced(
-    helper: &Helper,
-    key: &ExportKey,
-    values: [&Secrets; 2],
-) -> Result<(), DataError> {
-    let values = Vec::from_iter(values.iter().flat_map(|it| it.0.clone()));
-    if values.is_empty() {
-        return Ok(());
-    }
-    let path = helper.directory.join(REPLACED_FILE);
-    let key = key.clone();
-    run_blocking(move || add_replaced(&path, &key, values)).await
-}
-
-/// Adds names and their values to the file of replaced secrets. If the existing file cannot be parsed or
-/// decrypted, its text is kept in `Replaced::unparsed`. Blocking.
-pub(crate) fn add_replaced(
-    path: &Path,
-    key: &ExportKey,
-    values: Vec<(String, String)>,
-) -> Result<(), DataError> {
-    let earlier = files::read_if_present(path)?.unwrap_or_default();
-    let stored = serde_json::from_slice::<StoredExport<Replaced>>(&earlier).ok();
-    let opened = stored.and_then(|it| it.open().ok());
-    let mut replaced = opened.unwrap_or_else(|| Replaced {
-        secrets: BTreeMap::new(),
-        unparsed: (!earlier.is_empty()).then(|| String::from_utf8_lossy(&earlier).into_owned()),
-    });
-    for (name, value) in values {
-        replaced.secrets.entry(name).or_default().insert(value);
-    }
-    Ok(json_file::write(path, &key.encrypt(&replaced)?)?)
-}
-
-/// Returns the advice for the operator while the file of replaced secrets exists.
-pub(super) fn replaced_problem(helper: &Helper) -> Option<String> {
-    let path = Some(helper.directory.join(REPLACED_FILE)).filter(|it| it.exists())?;
-    Some(format!(
-        "after a restart, an application gave some secrets new values before the old ones were imported. \
-         `python3 {READ_SCRIPT} {}` prints the old values. Write back those that you need, and delete that file",
-        shell_quote(&path.to_string_lossy())
-    ))
-}
-
-/// Adds the remedies to a `DataError::ExportKeyLost`.
-pub(super) fn lost_key_problem(helper: &Helper, why: &DataError) -> Option<String> {
-    let path = Some(helper.directory.join(FILE)).filter(|it| it.exists())?;
-    let path = shell_quote(&path.to_string_lossy());
-    Some(format!(
-        "{why}. The export is kept, so restore the key. To give up the export instead, run `mv {path} {path}.kept`"
-    ))
 }
 
 /// Decides what an export does after it has failed to read the shield's settings. `Ok(Some(reason))` means
@@ -313,59 +229,9 @@ fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError
     }
 }
 
-/// Whether reading the secrets begins with a new login.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Login {
-    /// Logs in again, which proves that the import will be able to log in too.
-    Repeat,
-    /// Uses the current session. A caller that may run every second needs this, because Aegis limits the
-    /// rate of logins.
-    Reuse,
-}
-
-/// Returns the vault's secrets and `left`, the losses that an export cannot prevent: the transit keys, or
-/// everything if the vault refuses the request. Fails if the vault's status cannot be read, or after a
-/// temporary error.
-pub(super) async fn read_vault(
-    aegis: &Aegis,
-    mode: ExportMode,
-    login: Login,
-) -> Result<(Secrets, Vec<Loss>), DataError> {
-    let status = aegis.vault_status().await?;
-    let total = status.secret_count + status.transit_key_count;
-    if login == Login::Repeat && status.secret_count > 0 && !status.sealed {
-        aegis.forget_session();
-    }
-    let secrets = match mode {
-        _ if status.secret_count == 0 => Ok(Secrets::default()),
-        _ if status.sealed => Err(DataError::sealed()),
-        ExportMode::Probe => aegis.read_secrets(1).await,
-        ExportMode::Replace | ExportMode::Merge => {
-            tracing::info!("exporting what a restart forgets");
-            aegis.read_secrets(usize::MAX).await
-        }
-    };
-    let lost = |amount| vec![Loss::new(VAULT_MODEL, amount)];
-    match secrets {
-        Ok(secrets) if status.transit_key_count == 0 => Ok((secrets, Vec::new())),
-        Ok(secrets) => {
-            let keys = Amount::Records {
-                missing: status.transit_key_count,
-                total,
-                items: vec![TRANSIT_KEYS.to_owned()],
-                is_unsaved: false,
-            };
-            Ok((secrets, lost(keys)))
-        }
-        Err(why) if why.is_interruption() => Err(why),
-        Err(why) => Ok((Secrets::default(), lost(Amount::NotServed { total, why }))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_os::Install;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -377,31 +243,6 @@ mod tests {
         }
         let why = DataError::failed("connection reset");
         assert_eq!(shield_refusal(why.clone(), false), Err(why));
-    }
-
-    #[tokio::test]
-    async fn invalid_file_of_replaced_secrets_is_not_overwritten() {
-        let directory = tempfile::tempdir().unwrap();
-        let helper = Helper {
-            directory: directory.path().to_owned(),
-            command: Vec::new(),
-            transient_unit: None,
-        };
-        let path = helper.directory.join(REPLACED_FILE);
-        std::fs::write(&path, r#"{"secrets": {"key": ["first"],}}"#).unwrap();
-        let install = Install::from(directory.path().join("database"));
-        let key = ExportKey::of(&directory.path().join("updater/data-checks"), &install);
-        for value in ["second", "third"] {
-            let secrets = Secrets([("key".to_owned(), value.to_owned())].into());
-            keep_replaced(&helper, &key, [&secrets, &Secrets::default()])
-                .await
-                .unwrap();
-        }
-        let stored: Encrypted = json_file::read(&path).unwrap().unwrap();
-        let text = stored.decrypt::<Value>().unwrap().to_string();
-        for value in ["first", "second", "third"] {
-            assert!(text.contains(value), "{text}");
-        }
     }
 
     #[test]

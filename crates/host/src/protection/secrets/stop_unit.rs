@@ -118,16 +118,9 @@ impl StopUnit {
     ) -> Result<Arming, ManagerError> {
         let owners = owners?;
         let units = owners.names().join(" ");
-        // The description includes a digest of the settings. If the existing stop unit has the same
-        // description, it has the same settings and can stay.
-        let settings =
-            Digest::of(format!("{:?}", (&units, &self.prefix, &self.export)).as_bytes()).short();
-        let description = format!(
-            "Export of the secrets of {} before its database stops ({settings})",
-            self.node
-        );
-        if std::fs::read_to_string(unit_file(&self.node)).is_ok_and(|it| it.contains(&description))
-        {
+        let description = self.description(&units);
+        let existing = std::fs::read_to_string(unit_file(&self.node));
+        if existing.is_ok_and(|it| it.contains(&description)) {
             return Ok(Arming::Settled);
         }
         // Try again later if systemd is starting or stopping one of the database's units.
@@ -135,6 +128,22 @@ impl StopUnit {
             return Ok(Arming::Postponed);
         }
         remove(&self.node).await?;
+        run_manager("systemd", self.creation_command(&units, &description)).await?;
+        Ok(Arming::Settled)
+    }
+
+    /// Returns the unit's description. It includes a digest of the settings, so an existing stop unit with
+    /// the same description can stay.
+    fn description(&self, units: &str) -> String {
+        let settings = format!("{:?}", (units, &self.prefix, &self.export));
+        let digest = Digest::of(settings.as_bytes()).short();
+        format!(
+            "Export of the secrets of {} before its database stops ({digest})",
+            self.node
+        )
+    }
+
+    fn creation_command(&self, units: &str, description: &str) -> Command {
         let export = Vec::from_iter(self.export.iter().map(|word| format!("{word:?}"))).join(" ");
         let properties = [
             format!("Description={description}"),
@@ -160,8 +169,6 @@ impl StopUnit {
             &name(&self.node),
             "true",
         ]);
-        run_manager("systemd", command)
-            .await
-            .map(|_| Arming::Settled)
+        command
     }
 }

@@ -4,14 +4,13 @@
 //! encrypted file, and *imports* them into the next process. Every second, the `RunMonitor` task gets
 //! `facts` from this module, lets the `node` crate choose a `CarryStep`, and passes that step to `run`.
 //!
-//! - The *holder* is the database process that has the secrets.
-//! - The `Carry` is the stored record of the holder, the export, and whether an import is due.
 //! - The export stays on disk after its import only while it may be needed again, mainly during a plan, in
 //!   which the database may crash. To *renew* it is to export again after the vault has changed.
 //! - The *stop unit* is a systemd unit that exports the secrets when systemd stops the holder. To *arm*
 //!   it is to create it for that process.
-//! - A `Session` holds the lock on the host's stored state. A plan's actions take the same lock, and this
-//!   module skips its step if the lock is taken.
+//!
+//! A plan's actions lock the host's stored state, as a `Session` does. If that lock is taken, this module
+//! skips its step.
 
 use std::time::Duration;
 
@@ -25,8 +24,9 @@ use tokio::time::{Instant, timeout};
 
 use super::carried::paths;
 use super::stop_unit::Arming;
+use super::vault_files::vault_written_in;
 use super::volatile::VolatileWatch;
-use super::{names, stop_export, vault_written_in};
+use super::{names, stop_export};
 use crate::protection::Protector;
 use crate::protection::runs::running_holder;
 use crate::protection::session::Session;
@@ -46,7 +46,7 @@ pub(crate) struct SecretsUpkeep<'a> {
     /// The stop unit made the export, and the host has not learned since then whether a plan is active.
     /// Such a stop happens outside a plan, so this export need not stay on disk after its import.
     is_export_from_stop: bool,
-    next_key_check: Instant,
+    next_access_check: Instant,
     holder: HolderWatch,
 }
 
@@ -58,7 +58,7 @@ struct HolderWatch {
     next_renewal: Option<Instant>,
     /// The modification time of the vault's files when `watch` last recorded the secrets' names. The names
     /// are recorded again once that time changes.
-    named_unix_ms: Option<u64>,
+    names_as_of_unix_ms: Option<u64>,
     /// Counts the data of a database that has no data directory, and so loses everything at an exit.
     volatile: VolatileWatch,
 }
@@ -68,7 +68,7 @@ impl<'a> SecretsUpkeep<'a> {
         Self {
             protector,
             is_export_from_stop: false,
-            next_key_check: Instant::now(),
+            next_access_check: Instant::now(),
             holder: HolderWatch::default(),
         }
     }
@@ -86,7 +86,7 @@ impl<'a> SecretsUpkeep<'a> {
         // The stop unit may have exported the secrets although the process then kept running. Delete such
         // an export, because a much later import could bring back a secret that was deleted meanwhile.
         stop_export::discard_if_spared(&site.helper).await?;
-        self.track(carry);
+        self.track_carry(carry);
         self.gather_facts(state, carry).await.map(Some)
     }
 
@@ -94,9 +94,9 @@ impl<'a> SecretsUpkeep<'a> {
     /// still accepts the login that an export needs. `status` reports the results.
     pub(crate) async fn check_access(&mut self) {
         let is_aegis = self.protector.site.adapter.as_aegis().is_ok();
-        if is_aegis && self.next_key_check <= Instant::now() {
-            self.next_key_check = Instant::now() + CHECK_INTERVAL;
-            self.protector.secrets.check_key().await;
+        if is_aegis && self.next_access_check <= Instant::now() {
+            self.next_access_check = Instant::now() + CHECK_INTERVAL;
+            self.protector.secrets.refresh_problems().await;
         }
     }
 
@@ -112,11 +112,14 @@ impl<'a> SecretsUpkeep<'a> {
     pub(crate) async fn run(&mut self, step: CarryStep, state: &State) -> Result<(), DataError> {
         match step {
             CarryStep::Wait => Ok(()),
-            CarryStep::Recover => self.catch_up(step).await,
-            CarryStep::Import => match self.protector.secrets.can_import().await {
-                true => self.catch_up(step).await,
-                false => self.postpone_import(state.records.carry()).await,
-            },
+            CarryStep::Recover => self.update_carry(step).await,
+            CarryStep::Import => {
+                if self.protector.secrets.can_import().await {
+                    self.update_carry(step).await
+                } else {
+                    self.postpone_import(state.records.carry()).await
+                }
+            }
             CarryStep::RenewExport => {
                 // An operator may reboot a drained node at any time, so its export is renewed without a
                 // pause.
@@ -128,7 +131,7 @@ impl<'a> SecretsUpkeep<'a> {
             }
             CarryStep::DropExport | CarryStep::RecordVault => {
                 self.watch(state).await?;
-                self.catch_up(step).await
+                self.update_carry(step).await
             }
             CarryStep::Watch => self.watch(state).await,
         }
@@ -136,7 +139,7 @@ impl<'a> SecretsUpkeep<'a> {
 
     /// Updates `is_export_from_stop` from the `Carry`, and resets the `HolderWatch` if the holder has
     /// changed.
-    fn track(&mut self, carry: &Carry) {
+    fn track_carry(&mut self, carry: &Carry) {
         let is_cluster_unknown = self.protector.plan_activity() == PlanActivity::Unknown;
         self.is_export_from_stop =
             is_cluster_unknown && (self.is_export_from_stop || carry.is_from_stop());
@@ -152,13 +155,10 @@ impl<'a> SecretsUpkeep<'a> {
     async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, DataError> {
         let helper = &self.protector.site.helper;
         let plan = self.protector.plan_activity();
-        // Read the modification time of the vault's files only at intervals, with two exceptions. Read it
-        // on every call if an export may need renewal, or if the holder has no known secrets yet: a crash
-        // is reported as a loss only if the host has seen a secret, so it must notice the first one quickly.
-        let seems_empty = carry.holder().is_some_and(|it| !it.has_stored_secrets());
-        let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
-        let reads_vault = seems_empty || may_renew || self.holder.is_check_due();
-        let written = reads_vault.then(|| self.vault_written(state)).flatten();
+        let has_vault_changed = self.is_vault_check_due(carry, plan)
+            && self
+                .vault_written(state)
+                .is_some_and(|it| carry.has_changed(it));
         Ok(CarryFacts {
             plan,
             is_node_failing: self.protector.is_failing(),
@@ -166,8 +166,17 @@ impl<'a> SecretsUpkeep<'a> {
             is_stop_pending: stop_export::is_stop_pending(helper).await?,
             is_holder_running: self.holder.process.is_some(),
             has_export_file: paths(helper).iter().any(|path| path.exists()),
-            has_vault_changed: written.is_some_and(|it| carry.has_changed(it)),
+            has_vault_changed,
         })
+    }
+
+    /// Whether to read the modification time of the vault's files now. That is done at intervals, or on
+    /// every call if a change would be urgent.
+    fn is_vault_check_due(&self, carry: &Carry, plan: PlanActivity) -> bool {
+        // A crash is reported as a loss only if the host has seen a secret.
+        let awaits_first_secret = carry.holder().is_some_and(|it| !it.has_stored_secrets());
+        let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
+        awaits_first_secret || may_renew || self.holder.is_check_due()
     }
 
     /// Returns when the vault's files were last written with secrets, or `Some(None)` if they hold
@@ -178,15 +187,15 @@ impl<'a> SecretsUpkeep<'a> {
     }
 
     async fn arm_stop_unit(&self, process: Option<ProcessIdentity>) -> Arming {
-        match self.protector.secrets.stop_unit.as_ref().zip(process) {
-            Some((unit, process)) => unit.arm(process).await,
-            None => Arming::Settled,
+        match (&self.protector.secrets.stop_unit, process) {
+            (Some(unit), Some(process)) => unit.arm(process).await,
+            _ => Arming::Settled,
         }
     }
 
     /// Arms the stop unit for the running process, and then has the `node` crate carry out `step`, which
     /// updates the `Carry` and may import or delete the export. Does nothing if the state's lock is taken.
-    async fn catch_up(&mut self, step: CarryStep) -> Result<(), DataError> {
+    async fn update_carry(&mut self, step: CarryStep) -> Result<(), DataError> {
         let Some(mut session) = Session::try_begin(self.protector).await? else {
             return Ok(());
         };
@@ -195,14 +204,15 @@ impl<'a> SecretsUpkeep<'a> {
         // Some versions and settings keep secrets across a restart. Record whether a new process does.
         // Ask again while an import is due, because the process may have become the holder before it could
         // respond to requests.
-        let is_new = self.holder.process.is_none() || session.state.records.carry().is_import_due();
-        if is_new && session.state.running().is_some() {
+        let may_be_new_process =
+            self.holder.process.is_none() || session.state.records.carry().is_import_due();
+        if may_be_new_process && session.state.running().is_some() {
             record_keeps_secrets(&mut session).await?;
         }
         // Beginning a session moves any export that the stop unit has made into the `Carry`, so the
         // caller's facts may be out of date.
         let carry = session.state.records.carry();
-        self.track(carry);
+        self.track_carry(carry);
         let facts = self.gather_facts(&session.state, carry).await?;
         // If the stop unit could not be armed yet, the next stop would export nothing, so keep the
         // current export.
@@ -274,12 +284,12 @@ impl<'a> SecretsUpkeep<'a> {
             return Box::pin(self.holder.volatile.update(site, state_file, state)).await;
         }
         if let Some(written) = self.vault_written(state)
-            && written != self.holder.named_unix_ms
+            && written != self.holder.names_as_of_unix_ms
         {
             let recorded = names::record_held(site).await;
-            // After an interruption, leave `named_unix_ms` unchanged, so that the next check tries again.
+            // After an interruption, leave `names_as_of_unix_ms` unchanged, so that the next check tries again.
             if !recorded.is_err_and(|why| why.is_interruption()) {
-                self.holder.named_unix_ms = written;
+                self.holder.names_as_of_unix_ms = written;
             }
         }
         Ok(())

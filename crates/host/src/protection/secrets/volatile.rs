@@ -1,13 +1,9 @@
-//! Records which *models* (kinds of data, such as `sql`) have records in a database that runs
-//! without a data directory. Such data is *volatile*: any restart erases it.
+//! Records which models have records in a database that runs without a data directory. Such data is
+//! *volatile*: any restart erases it.
 //!
 //! After a crash, nothing is left to count. The host therefore counts while the process runs, and stores
-//! the names of the models that have records. Once that process is gone, the host reports those models as
-//! lost.
-//!
-//! The names are stored in the `Carry`, the host's durable record of what the database holds only in
-//! memory. The carry's `holder` is the process that has that data, and `holder.volatile()` returns the
-//! names.
+//! the names of the models that have records in the `Carry`, its durable record of what the holder has only
+//! in memory. Once that process is gone, the host reports those models as lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,28 +52,32 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
         unix_ms: unix_ms(),
     };
     match adapter.count(&context, async { Ok(None) }).await {
-        Ok((reading, _)) => {
-            // A comparison with an empty database lists every model that has records as lost.
-            let losses = reading.losses(&Reading::default()).into_iter();
-            let mut models: BTreeSet<_> = losses.map(|loss| loss.model).collect();
-            // With this variable, each start creates the administrator again. If that is the only user,
-            // a restart loses no user.
-            if launch.environment.contains_key("AEGIS_ADMIN_USERNAME")
-                && reading.total("users") == Some(1)
-            {
-                models.remove("users");
-            }
-            Some(models)
-        }
-        // Without a login nothing can be counted, so assume records in every model that all Aegis versions
-        // have: the models that normally have files, and the vault of secrets (`models_in_memory`).
-        // `added_models` exist only in later versions or by configuration, so this database may lack them.
-        Err(why) if why.is_login() => {
-            let stored: BTreeSet<_> = adapter.model_files().into_keys().collect();
-            Some(&(&stored - &adapter.added_models()) | &adapter.models_in_memory())
-        }
+        Ok((reading, _)) => Some(models_with_records(&reading, launch)),
+        Err(why) if why.is_login() => Some(models_of_every_version(adapter)),
         Err(_) => None,
     }
+}
+
+fn models_with_records(reading: &Reading, launch: &Launch) -> BTreeSet<String> {
+    // A comparison with an empty database lists every model that has records as lost.
+    let losses = reading.losses(&Reading::default()).into_iter();
+    let mut models: BTreeSet<_> = losses.map(|loss| loss.model).collect();
+    // With this variable, each start creates the administrator again. If that is the only user, a restart
+    // loses no user.
+    if launch.environment.contains_key("AEGIS_ADMIN_USERNAME") && reading.total("users") == Some(1)
+    {
+        models.remove("users");
+    }
+    models
+}
+
+/// Returns the models that all Aegis versions have. `added_models` exist only in later versions or by
+/// configuration, so this database may lack them.
+fn models_of_every_version(adapter: &Adapter) -> BTreeSet<String> {
+    let with_files: BTreeSet<_> = adapter.model_files().into_keys().collect();
+    let mut models = &with_files - &adapter.added_models();
+    models.extend(adapter.models_in_memory());
+    models
 }
 
 impl VolatileWatch {
@@ -92,18 +92,20 @@ impl VolatileWatch {
     ) -> Result<(), DataError> {
         let began = Instant::now();
         let carry = state.records.carry();
-        let Some((launch, holder)) = state.last_launch().zip(carry.holder()) else {
+        let (Some(launch), Some(holder)) = (state.last_launch(), carry.holder()) else {
             return Ok(());
         };
-        let in_memory = site.adapter.models_in_memory();
-        // `in_memory` contains only the vault, whose secrets the host can export before a restart. The
-        // first record in any other model makes a restart lose data, so the host reads the totals on every
-        // call to notice that record quickly. Once such a record is known, the routine counts are enough.
-        let totals = match holder.volatile().is_subset(&in_memory) {
-            true => site.adapter.as_aegis()?.totals().await,
-            false => None,
+        let exportable = site.adapter.models_in_memory();
+        // Only the vault can be exported before a restart. The first record in any other model makes a
+        // restart lose data, so the host reads the totals on every call to notice that record quickly. Once
+        // such a record is known, the routine counts are enough.
+        let totals = if holder.volatile().is_subset(&exportable) {
+            site.adapter.as_aegis()?.totals().await
+        } else {
+            None
         };
-        if totals == self.totals && self.next_count.is_some_and(|at| began < at) {
+        let is_count_due = totals != self.totals || self.next_count.is_none_or(|at| began >= at);
+        if !is_count_due {
             return Ok(());
         }
         let models = models(&site.adapter, launch).await;
@@ -112,11 +114,13 @@ impl VolatileWatch {
         // Discard the count if the process has exited meanwhile. A new, empty process may have responded,
         // and storing its count would erase the list of the models that the exit has lost.
         let process = running_holder(current.records.carry());
-        let is_same = process.is_some() && process == running_holder(carry);
-        let Some(models) = models.filter(|_| is_same) else {
+        if process.is_none() || process != running_holder(carry) {
+            return Ok(());
+        }
+        let Some(models) = models else {
             return Ok(());
         };
-        let has_secrets = !models.is_disjoint(&in_memory);
+        let has_secrets = !models.is_disjoint(&exportable);
         current.records.carry_mut().record_volatile(models)?;
         current.persist().await?;
         drop(current);

@@ -85,17 +85,7 @@ pub(super) async fn find_edit(
 
     // `Recreation` describes how an operator recreates the app in PM2, to apply the whole file by hand.
     let manual_steps = || Box::new(Recreation::new(stored, Some(&current), env));
-    let mut notes = Vec::new();
-    // The `overridden` keys were edited, but their values may depend on the operator's shell: for example,
-    // PM2's value is not the one in the baseline. The host cannot see that shell, so its evaluation of the
-    // new values could be wrong, and no plan applies them.
-    if !found.overridden.is_empty() {
-        notes.push(Note::NotApplied(found.overridden, manual_steps()));
-    }
-    // The `differing` keys were not edited, but have another value in PM2 than in the file.
-    if !found.differing.is_empty() {
-        notes.push(Note::Differs(found.differing, manual_steps()));
-    }
+    let notes = unapplied_differences(&found, manual_steps);
     let source = Source::Ecosystem {
         app: stored.app.clone(),
         path: file.path.clone(),
@@ -103,6 +93,25 @@ pub(super) async fn find_edit(
         current: current.into(),
     };
     Ok((source, found.edit, notes))
+}
+
+/// Returns the notes about the differences between the file and PM2 that no plan applies.
+fn unapplied_differences(
+    found: &FileEdit,
+    manual_steps: impl Fn() -> Box<Recreation>,
+) -> Vec<Note> {
+    let mut notes = Vec::new();
+    // The `overridden` keys were edited, but their values may depend on the operator's shell: for example,
+    // PM2's value is not the one in the baseline. The host cannot see that shell, so its evaluation of the
+    // new values could be wrong, and no plan applies them.
+    if !found.overridden.is_empty() {
+        notes.push(Note::NotApplied(found.overridden.clone(), manual_steps()));
+    }
+    // The `differing` keys were not edited, but have another value in PM2 than in the file.
+    if !found.differing.is_empty() {
+        notes.push(Note::Differs(found.differing.clone(), manual_steps()));
+    }
+    notes
 }
 
 /// Has the root helper run the ecosystem file at `path`.

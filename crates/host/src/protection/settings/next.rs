@@ -78,18 +78,16 @@ impl NextStart {
         }
     }
 
+    /// Describes a start by the built-in supervisor, assuming that the `running` process already has the
+    /// configured `launch`.
+    pub(super) fn configured_without_edit(running: &Launch, launch: Launch) -> Self {
+        let launch = with_default_owner(launch, running);
+        Self::new(Source::Configuration, &launch.clone(), launch)
+    }
+
     /// Describes a start by the built-in supervisor, with the configured `launch`.
-    ///
-    /// Some databases overwrite their own command line while they run, which would look like an edit. For
-    /// such a database, the caller passes `must_compare` as false unless the supervisor reports a change.
-    /// The result then has no edit.
-    pub(super) fn configured(running: &Launch, mut launch: Launch, must_compare: bool) -> Self {
-        // If the configuration names no user, keep the running database's. The rehearsal would otherwise
-        // run as the daemon's user.
-        launch.owner = launch.owner.or_else(|| running.owner.clone());
-        if !must_compare {
-            return Self::new(Source::Configuration, &launch.clone(), launch);
-        }
+    pub(super) fn configured(running: &Launch, launch: Launch) -> Self {
+        let launch = with_default_owner(launch, running);
         // A process that was started by hand also has the variables of a login session. Their absence from
         // the configuration is not an edit. So compare a variable only if it is meant for the database, or
         // if the configuration sets it.
@@ -222,6 +220,13 @@ impl NextStart {
             }
         }
     }
+}
+
+/// If the configured `launch` names no user, keeps the running database's. The rehearsal would otherwise
+/// run as the daemon's user.
+fn with_default_owner(mut launch: Launch, running: &Launch) -> Launch {
+    launch.owner = launch.owner.or_else(|| running.owner.clone());
+    launch
 }
 
 /// Parses the arguments as Aegis's flags. For another database, it ignores the short forms of `--port`

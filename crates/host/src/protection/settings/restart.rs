@@ -6,9 +6,9 @@
 //! passes the edit to PM2 and saves it in PM2's process list for the next boot.
 //!
 //! `EditPhase`, in the `node` crate, tracks whether the edit is staged, applied, being undone
-//! (`Restoring`) or permanent (`Kept`). A rollback undoes the edit only if the *fence*, the firewall
-//! rules that shut clients out, has stayed up since the edit was applied. Otherwise, reverting a setting
-//! such as the data directory would hide what clients have written.
+//! (`Restoring`) or permanent (`Kept`). A rollback undoes the edit only if one fence has stood since the
+//! edit was applied. Otherwise, reverting a setting such as the data directory would hide what clients have
+//! written.
 
 use aegis_updates_host_managers::ServiceChange;
 use aegis_updates_model::base::digest::Digest;
@@ -74,8 +74,9 @@ impl StartSettings {
         }
         let fence = self.site.control().fence();
         staged.phase = staged.phase.at_restart(direction, fence);
-        // `was_tried` marks any further attempt of this plan as a retry.
-        staged.was_tried |= direction == Direction::Forward;
+        if direction == Direction::Forward {
+            staged.was_tried = true;
+        }
 
         let Source::Ecosystem {
             app,
@@ -153,7 +154,11 @@ impl StartSettings {
             Source::Ecosystem { .. } => work.is_rollback() && staged.phase != EditPhase::Kept,
             Source::Unknown | Source::Configuration => work.is_rollback(),
         };
-        staged.next.suspicion().filter(|_| !is_undone)
+        if is_undone {
+            None
+        } else {
+            staged.next.suspicion()
+        }
     }
 
     /// Removes the values of the newest edit, which may be secrets, from the database's output.

@@ -5,13 +5,9 @@
 //! configuration needs no consent. An edit in a systemd unit or in PM2's configuration (the *ecosystem
 //! file*) is *drift*, which a plan applies only with `--allow-drift`.
 //!
-//! PM2 restarts a process with settings that it has stored, and does not read the ecosystem file again. The
-//! daemon therefore finds an edit by comparing that file with an earlier version (the *baseline*), and
-//! passes the edit to PM2 itself.
-//!
-//! To *stage* the settings is to check them and store them as `Staged`. The *rehearsal* then tries them
-//! on a copy of the data, and the restart applies them. Reading the settings can yield a `Note`, which
-//! becomes either a refusal of the plan or a *finding*: a message for the operator.
+//! To *stage* the settings is to check them and store them as `Staged`. The rehearsal then tries them, and
+//! the restart applies them. Reading the settings can yield a `Note`, which becomes either a refusal of the
+//! plan or a *finding*: a message for the operator.
 
 use std::collections::BTreeMap;
 
@@ -56,18 +52,8 @@ impl StartSettings {
         let of_this_plan = previous.as_ref().filter(|it| it.plan == intent.plan);
         // The call before the rehearsal always reads the settings again. Only the call before the stop
         // can reuse those that are staged.
-        let rehearsed = of_this_plan.filter(|_| !is_rehearsal);
-        let conditions = Conditions {
-            allows_drift: match &intent.goal {
-                // The plan's first intent, `Goal::Stage`, is the only one that carries this option. For
-                // later intents, use the value that was stored then.
-                Goal::Stage { allow_drift, .. } => *allow_drift,
-                _ => of_this_plan.is_some_and(|it| it.allows_drift),
-            },
-            skips_rehearsal: task.policy.skip_rehearsal,
-            is_restart_plan: intent.restart,
-            is_aegis: self.site.adapter.as_aegis().is_ok(),
-        };
+        let rehearsed = if is_rehearsal { None } else { of_this_plan };
+        let conditions = self.conditions(task, intent, of_this_plan);
 
         // `observe_process` records the settings of the running process. If the database has never run,
         // there are no settings with which to compare the next ones.
@@ -102,6 +88,20 @@ impl StartSettings {
         state.settings = Some(staged);
         state.persist().await?;
         Ok(findings)
+    }
+
+    /// `staged` is what an earlier call has stored for the same plan.
+    fn conditions(&self, task: &DataTask, intent: &Intent, staged: Option<&Staged>) -> Conditions {
+        Conditions {
+            allows_drift: match &intent.goal {
+                // The plan's first intent, `Goal::Stage`, is the only one that carries this option.
+                Goal::Stage { allow_drift, .. } => *allow_drift,
+                _ => staged.is_some_and(|it| it.allows_drift),
+            },
+            skips_rehearsal: task.policy.skip_rehearsal,
+            is_restart_plan: intent.restart,
+            is_aegis: self.site.adapter.as_aegis().is_ok(),
+        }
     }
 
     /// Refuses the `next` settings if the plan must not apply them, and otherwise returns the findings
@@ -169,7 +169,11 @@ impl StartSettings {
         let status = self.site.process.manager_status().await;
         let reports_change = status.pending_changes.is_some() || status.drift.is_some();
         let must_compare = reports_change || self.site.adapter.as_aegis().is_ok();
-        let next = NextStart::configured(running, launch, must_compare);
+        let next = if must_compare {
+            NextStart::configured(running, launch)
+        } else {
+            NextStart::configured_without_edit(running, launch)
+        };
         Ok((next, Vec::new()))
     }
 
@@ -177,18 +181,20 @@ impl StartSettings {
     /// they can be read, else those of the last start, else none. It also records the running
     /// process's settings.
     pub(crate) async fn discover_environment(&self) -> BTreeMap<String, String> {
-        let running = async {
-            let mut state = self.state_file.lock().await.ok()?;
-            let _ = state.observe_process().await;
-            state.last_launch().cloned()
-        };
-        let Some(running) = running.await else {
+        let Some(running) = self.observe_launch().await else {
             return BTreeMap::new();
         };
         match self.next_start(&running).await {
             Ok((next, _notes)) => next.launch.environment,
             Err(_) => running.environment,
         }
+    }
+
+    /// Returns the settings of the running process or, if none can be observed, those of the last start.
+    async fn observe_launch(&self) -> Option<Launch> {
+        let mut state = self.state_file.lock().await.ok()?;
+        let _ = state.observe_process().await;
+        state.last_launch().cloned()
     }
 }
 

@@ -1,9 +1,5 @@
 //! Chooses the settings of each binary in a trial, and runs the extra trials that changed settings need.
 //!
-//! A *trial* runs database binaries in a sandbox, on a scratch copy of the data. The *rehearsal* is the
-//! set of trials before a restart. The *task* describes that restart, and its *target* is the binary that
-//! the plan will start.
-//!
 //! An *edit* is an operator's change to the database's arguments or variables that the running process
 //! does not have yet. `state.settings` holds the settings that the plan has *staged* for the next start,
 //! including any edit. A trial predicts the real restart only if each binary gets the settings (`Launch`)
@@ -48,8 +44,13 @@ impl Session<'_> {
         // `latest` holds the settings of the database's last start, with any binary. `own` holds those that
         // `binary` last ran with, or `latest` if they are unknown or name another data directory.
         let recorded = self.state.launch_of(binary);
-        let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(latest);
+        let own = recorded
+            .filter(|it| self.uses_current_data_dir(it))
+            .unwrap_or(latest);
 
+        // After the restart, a trial counts the copy from before it. If the restart changed only the
+        // settings, the target also wrote that copy, and must read it without the edit.
+        let counts_earlier_copy = self.is_comparison && *files != Files::Live;
         let launch = if binary != task.target {
             own.clone()
         } else if task.is_rollback {
@@ -58,18 +59,14 @@ impl Session<'_> {
                 Some(_) => own.clone(),
                 None => self.rollback_launch(task, own, latest).await,
             }
-        } else if self.is_comparison && *files != Files::Live {
-            // The restart has already happened (`is_comparison`), and this trial counts the copy from
-            // before it, to learn what the database held then. `binary` is the target, but it is also the
-            // old binary if the restart changed only the settings. It must read that copy with the settings
-            // that it had then, without the edit.
+        } else if counts_earlier_copy {
             own.clone()
         } else if let Some(staged) = &self.state.settings {
             staged.next.launch.clone()
         } else {
             latest.clone()
         };
-        if !self.is_isolated(&launch) {
+        if !self.uses_current_data_dir(&launch) {
             return Err(DataError::failed(
                 "the settings of the next start name another --data-dir; revert that edit",
             ));
@@ -79,7 +76,7 @@ impl Session<'_> {
 
     /// Whether `launch` uses the current data directory. The sandbox replaces only that one with the
     /// scratch copy, so a trial with any other directory could write to real files.
-    fn is_isolated(&self, launch: &Launch) -> bool {
+    fn uses_current_data_dir(&self, launch: &Launch) -> bool {
         match (self.site.location_of(Some(launch)), self.state.location()) {
             (Some(named), Some(current)) => is_same_directory(&named.path, &current.path),
             _ => false,
@@ -89,17 +86,7 @@ impl Session<'_> {
     /// Returns the settings with which systemd or PM2 will start the target of a rollback. `own` holds the
     /// settings that this binary last ran with, and `latest` those of the database's last start.
     async fn rollback_launch(&self, task: &DataTask, own: &Launch, latest: &Launch) -> Launch {
-        // A rollback undoes an edit only if the edit was made in PM2's ecosystem file, and clients have
-        // been shut out since the edit was applied (the `fence` is still the same). `at_restart` then
-        // returns `Restoring`, and the binary gets its own settings back.
-        let undoes_edit = self.state.settings.as_ref().is_some_and(|staged| {
-            staged.is_ecosystem()
-                && staged
-                    .phase
-                    .at_restart(Direction::Back, self.site.control().fence())
-                    == EditPhase::Restoring
-        });
-        if undoes_edit {
+        if self.rollback_undoes_edit() {
             return own.clone();
         }
         // Otherwise the process manager starts the binary with the settings that it has now (`declared`).
@@ -112,14 +99,27 @@ impl Session<'_> {
         // If `declared` names another data directory, `trial_launch` fails and asks the operator to revert
         // the edit. An automatic rollback cannot wait for an operator, so its trial uses `latest` instead.
         let is_automatic = task.policy.recovery;
-        declared
-            .filter(|it| !is_automatic || self.is_isolated(it))
-            .unwrap_or_else(|| latest.clone())
+        match declared {
+            Some(declared) if !is_automatic || self.uses_current_data_dir(&declared) => declared,
+            _ => latest.clone(),
+        }
+    }
+
+    /// Whether a rollback would undo the staged edit. It does only if the edit was made in PM2's ecosystem
+    /// file, and one fence has stood since the edit was applied.
+    fn rollback_undoes_edit(&self) -> bool {
+        match &self.state.settings {
+            Some(staged) if staged.is_ecosystem() => {
+                let fence = self.site.control().fence();
+                staged.phase.at_restart(Direction::Back, fence) == EditPhase::Restoring
+            }
+            _ => false,
+        }
     }
 
     /// Returns the staged settings of the next start, if they include an edit. Returns `None` for a
     /// rollback, which applies no edit.
-    fn changed_start(&self, task: &DataTask) -> Option<&NextStart> {
+    fn edited_start(&self, task: &DataTask) -> Option<&NextStart> {
         let next = &self.state.settings.as_ref()?.next;
         (!task.is_rollback && !next.edit.is_empty()).then_some(next)
     }
@@ -148,7 +148,7 @@ impl Session<'_> {
             _ => false,
         };
         let mut failure = Failure::from(objection);
-        let suspicion = self.changed_start(task).and_then(NextStart::suspicion);
+        let suspicion = self.edited_start(task).and_then(NextStart::suspicion);
         if is_from_trial && let Some(suspicion) = suspicion {
             failure.detail = format!("{}; {suspicion}", failure.detail);
         }
@@ -166,8 +166,10 @@ impl Session<'_> {
         &self,
         task: &DataTask,
     ) -> Result<Option<String>, Objection> {
-        let can_try = !task.policy.skip_rehearsal && self.site.adapter.as_aegis().is_ok();
-        let Some(next) = self.changed_start(task).filter(|_| can_try) else {
+        if task.policy.skip_rehearsal || self.site.adapter.as_aegis().is_err() {
+            return Ok(None);
+        }
+        let Some(next) = self.edited_start(task) else {
             return Ok(None);
         };
         if self.layout().storage == Storage::Memory {
@@ -203,7 +205,7 @@ impl Session<'_> {
     ) -> Result<Option<String>, DataError> {
         let release = self.find_release(binary).await?;
         let (location, launch) = match self.state.location() {
-            Some(location) if self.is_isolated(launch) => (location, launch.clone()),
+            Some(location) if self.uses_current_data_dir(launch) => (location, launch.clone()),
             // There is no data to copy, or `launch` names another directory, so an empty one is used.
             _ => (
                 Location::bare(EMPTY_DATA_DIR.into(), launch),

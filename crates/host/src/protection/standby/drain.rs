@@ -1,17 +1,13 @@
 //! Keeps the replicated writes of a node that an operator has drained, for example to stop and start its
 //! database by hand.
 //!
-//! The *listener* process runs for the whole drain. While the database's port is closed, the listener
-//! stores the writes that peers replicate, and it replays them once the database is healthy.
-//!
-//! Meanwhile the daemon *watches* the node: it tracks whether the database and the listener are running,
-//! and stores that in a *record* (`RecordGuard`). If both were down, as in a reboot, the daemon opens a
-//! *review*, which decides whether the node has missed writes. For that, the review can compare *digests*
-//! (hashes) of the peers' SQL data from before and after the outage.
+//! The listener runs for the whole drain. While the database's port is closed, it stores the peers' writes,
+//! and it replays them once the database is healthy. If both were down, as in a reboot, a *review* compares
+//! digests of the peers' SQL data from before and after that outage, to find out whether a write was missed.
 //!
 //! A drain can end while its database is still down. The listener then keeps running for `START_GRACE`. If
-//! the database is not back by then, the daemon stops watching and reports a possible loss, because nothing
-//! would notice the writes that the node misses afterwards.
+//! the database is not back by then, the daemon reports a possible loss, because nothing would notice the
+//! writes that the node misses afterwards.
 
 use std::time::Duration;
 
@@ -50,7 +46,8 @@ impl Standby {
         // The firewall rules divert a peer to the listener by the address from which it connects. Warn the
         // operator about each peer whose address is unknown, because its writes may be missed.
         record.note(self.unmeasured_peers().into_iter().map(Note::Unmeasured));
-        record.save().await.map(|()| true)
+        record.save().await?;
+        Ok(true)
     }
 
     /// Waits until the listener has replayed the writes that it stored during a drain, and adds the
@@ -62,13 +59,14 @@ impl Standby {
         timeout: Duration,
     ) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
-        // `coverage` holds the listener's settings, and is set only while the daemon watches the node.
-        let Some(coverage) = record.coverage.clone().filter(|_| record.is_drain) else {
+        if !record.is_drain {
+            return Ok(());
+        }
+        let Some(coverage) = record.coverage.clone() else {
             return Ok(());
         };
-        // If the operator has changed the database's port during the drain, the listener cannot replay to
-        // it. Do not wait, and note that the node may have missed writes.
-        if record.has_moved() {
+        // The listener cannot replay to another port, so do not wait for it.
+        if record.has_port_changed() {
             record.note([Note::Down]);
             return Ok(());
         }
@@ -85,7 +83,7 @@ impl Standby {
         self.lock_record().await?.collect_report().await?;
         // A timeout is not an error, because the node's status warns of a possible loss for as long as the
         // review stays open.
-        let verdict = tokio::time::timeout(timeout, self.verdict()).await;
+        let verdict = tokio::time::timeout(timeout, self.await_verdict()).await;
         verdict.unwrap_or(Ok(()))
     }
 }
@@ -93,14 +91,14 @@ impl Standby {
 impl RecordGuard<'_> {
     /// Whether the operator has given the database another port, at which neither the peers nor the
     /// listener reach it.
-    fn has_moved(&self) -> bool {
+    fn has_port_changed(&self) -> bool {
         let watched = self.coverage.as_ref().map(|it| it.listener.database.port());
         watched != port_of(&self.site.address)
     }
 
     /// Whether the daemon is watching a drain, and the operator has not started the database again yet.
     pub(super) fn is_left_down(&self) -> bool {
-        self.is_drain && self.outage_detector.is_down() && !self.has_moved()
+        self.is_drain && self.outage_detector.is_down() && !self.has_port_changed()
     }
 
     /// Whether the listener must keep waiting for the operator to start the database. It waits during the

@@ -1,25 +1,17 @@
 //! Records when this node may have missed writes that its peers replicated to it.
 //!
-//! While the database is down, a helper process (the *listener*) stores those writes, and replays them
-//! later. An *outage* is a period in which neither the database nor a listener could receive writes. To
-//! find outages, `Standby` *watches* the node during a plan: it regularly checks which of the two is
-//! there. One such check is a *sample*.
+//! During a plan, the daemon takes regular *samples* of whether the database or the listener receives those
+//! writes. A time in which neither did is an *outage*. These events each add a `Note`, a message for the
+//! operator, to the stored record:
 //!
-//! Each event below adds a `Note`, a message for the operator, to the state that `Standby` stores on disk
-//! (the *record*, locked by `RecordGuard`). If writes may be missing, the event also adds a *loss* to the
-//! record's `unreported` list. The loss stays there until it is in the host's ledger, from which it is
-//! reported to the cluster.
+//! - A sample shows an outage or a hung database.
+//! - The daemon was paused while no listener ran.
+//! - More SQL statements fail on the new release.
+//! - The listener has finished a replay, and its `Report` has something to tell.
 //!
-//! | Event | What it adds |
-//! |---|---|
-//! | A sample shows an outage or a hung database | A note and a loss |
-//! | The daemon was paused while no listener ran | A note and a loss |
-//! | More SQL statements fail on the new release | A note and a loss |
-//! | The listener has finished a replay | The notes and losses that follow from its `Report` |
-//!
-//! Two other modules can later *withdraw* (remove) the loss of an outage, by showing that no write was
-//! missed. `reboots` shows that every peer was down too. `review` asks the peers whether they wrote
-//! anything meanwhile, which is called a *review*.
+//! If writes may be missing, the event also adds a loss to `unreported`, where it stays until the ledger has
+//! it. Before that, the loss of an outage can be withdrawn: `reboots` may show that every peer was down too,
+//! and `review` that no peer wrote anything meanwhile.
 
 use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{MutexExt as _, run_blocking, since_boot_ms, tcp, unix_ms};
@@ -32,8 +24,10 @@ use aegis_updates_node::host_machine::HealthProbe;
 use super::Standby;
 use super::record::RecordGuard;
 use super::review::Review;
-use super::sources::is_unreplicated;
+use super::sources::has_no_peers;
 use crate::helper::listener::ListenerSettings;
+use crate::protection::site::Site;
+use crate::protection::state::State;
 
 /// The most notes that the record keeps. Further notes are only logged, but their losses are recorded.
 const NOTES_MAX: usize = 16;
@@ -95,17 +89,31 @@ impl RecordGuard<'_> {
     /// Takes a sample, and notes an outage or a hung database that it reveals. Does nothing unless the
     /// node is watched and peers replicate to it.
     pub(crate) async fn observe(&mut self) {
-        let Some(listener) = self.listener_with_peers() else {
+        let Some(sample) = self.take_sample().await else {
             return;
         };
-        let Ok(sockets) = run_blocking(|| tcp::sockets(StateFlags::LISTEN)).await else {
-            return;
-        };
+        let note = self.outage_detector.observe(sample);
+        let now = unix_ms();
+        let previous_sample_unix_ms = self.cache.sample_unix_ms.replace(now);
+        if note == Some(Note::Down) {
+            let outage = previous_sample_unix_ms.map(|previous| Outage::found(now, previous));
+            self.note_outage(outage).await;
+        } else {
+            self.note_unless_unreplicated(Vec::from_iter(note)).await;
+        }
+    }
+
+    /// Returns `None` if there is nothing to watch, or if the sockets cannot be listed.
+    async fn take_sample(&self) -> Option<Sample> {
+        let listener = self.listener_with_peers()?;
+        let sockets = run_blocking(|| tcp::sockets(StateFlags::LISTEN))
+            .await
+            .ok()?;
         let sockets = sockets
             .iter()
             .filter(|it| it.is_at(listener.bind, listener.database.port()));
         let control = self.site.control();
-        let sample = Sample {
+        Some(Sample {
             at_ms: since_boot_ms(),
             receivers: Receivers {
                 database: sockets.map(tcp::Socket::inode).min(),
@@ -113,45 +121,47 @@ impl RecordGuard<'_> {
             },
             is_diverted: control.is_intercepting_writes(),
             unanswered_ms: *self.standby.unanswered_ms.locked(),
-        };
-        let note = self.outage_detector.observe(sample);
-        let (now, had_loss) = (unix_ms(), !self.unreported.is_empty());
-        let is_down = note == Some(Note::Down);
-        let last_sample = self.cache.sample_unix_ms.replace(now);
-        let had_possible_loss = self.unreported.contains(&possible_loss());
-        self.note_unless_unreplicated(Vec::from_iter(note)).await;
-        // `possible_loss()` is the loss of an unknown number of writes. A review that finds this outage
-        // harmless removes that loss, so open a review only if no earlier event had added the same loss.
-        if is_down && !had_possible_loss && self.unreported.contains(&possible_loss()) {
+        })
+    }
+
+    /// Notes an outage, whose times may be unknown. Lets `review` and `reboots` withdraw its loss only if
+    /// they would not remove an earlier event's loss with it.
+    async fn note_outage(&mut self, times: Option<Outage>) {
+        let had_any_loss = !self.unreported.is_empty();
+        let had_possible_loss = self.has_possible_loss();
+        self.note_unless_unreplicated(vec![Note::Down]).await;
+        if !had_possible_loss && self.has_possible_loss() {
             self.open_review();
         }
-        // `reboots` needs the time of the outage, to check whether the peers were down too. Store that
-        // time only if this outage is the cause of every unreported loss.
-        if is_down && !had_loss && !self.unreported.is_empty() {
-            let outage = last_sample.map(|last| Outage::found(now, last));
-            self.outage = self.plan.zip(outage);
+        if !had_any_loss && !self.unreported.is_empty() {
+            self.outage = self.plan.zip(times);
         }
+    }
+
+    /// Whether the loss of an unknown number of writes is still to be reported.
+    pub(super) fn has_possible_loss(&self) -> bool {
+        self.unreported.contains(&possible_loss())
     }
 
     /// Adds `notes` and their losses to the record. Removes them again if every note only shows that this
     /// node could not take writes, and no node of the cluster replicates. No write was sent in that case,
     /// so none was missed.
     pub(super) async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
-        let is_outage = |it: &Note| {
+        let is_unavailability = |it: &Note| {
             matches!(
                 it,
                 Note::Down | Note::Hung { .. } | Note::Paused | Note::StatementsFailed
             )
         };
-        let may_withdraw = !notes.is_empty() && notes.iter().all(is_outage);
-        let findings = self.findings();
-        let loss_count = self.unreported.len();
+        let may_withdraw = !notes.is_empty() && notes.iter().all(is_unavailability);
+        let earlier_findings = self.findings();
+        let earlier_loss_count = self.unreported.len();
         // Record the notes before the `await`, so that they remain if the caller is cancelled there.
         self.note(notes);
         if may_withdraw && is_unreplicated(self.site).await {
             tracing::info!("no node replicates its writes, so none is missing");
-            self.replace_findings(findings);
-            self.unreported.truncate(loss_count);
+            self.replace_findings(earlier_findings);
+            self.unreported.truncate(earlier_loss_count);
         }
     }
 
@@ -228,6 +238,13 @@ impl RecordGuard<'_> {
         self.cache.collected = Report::default();
         Ok(())
     }
+}
+
+/// Whether no node of the cluster is configured to replicate its writes to another. False if that is
+/// unknown.
+async fn is_unreplicated(site: &Site) -> bool {
+    let state = State::load(&site.helper).await;
+    state.is_ok_and(|it| has_no_peers(it.last_launch())) && site.link.others_have_no_peers().await
 }
 
 /// Returns `report` with the counts of `earlier` subtracted. Flags such as `paused` are returned

@@ -1,13 +1,11 @@
 //! Avoids a false report of lost writes after the reboot of a host that runs every database node.
 //!
-//! During a plan, the daemon takes regular *samples* of whether its node receives the writes that peers
-//! replicate. An *outage* is a period in which the node did not, and is reported as a possible loss. If
-//! the peers run on the same host, a reboot stops them too, so no write was missed. The daemon then
-//! *withdraws* the outage: it removes the possible loss before it is reported.
+//! During a plan, the daemon takes regular *samples* of whether its node receives the peers' writes. A time
+//! in which it did not is an *outage*, and is reported as a possible loss. If the peers run on the same
+//! host, a reboot stops them too, so no write was missed, and the loss is withdrawn before it is reported.
 //!
 //! This file gathers the times of the boot and of each database's start. `Outage::is_shared_with_peers` in
-//! the `node` crate judges them. `RecordGuard` is the lock on the daemon's record of the outage and of the
-//! losses that it has not reported yet.
+//! the `node` crate judges them.
 
 use aegis_updates_host_os::{ProcessIdentity, is_local_address, proc, run_blocking, unix_ms};
 use aegis_updates_node::data::outage::SharedReboot;
@@ -30,13 +28,37 @@ fn booted_unix_ms() -> Option<u64> {
     started_unix_ms(1)
 }
 
-/// Returns when the process that listens on `port` started. Returns `Some(None)` if the port is closed,
-/// and `None` if the time cannot be determined.
-async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
-    let listening = run_blocking(move || proc::listening(port)).await.ok()?;
-    match listening.sockets {
-        0 => Some(None),
-        _ => started_unix_ms(listening.pid?).map(Some),
+/// A boot of the host that came after the previous daemon process's last sample.
+struct Reboot {
+    sampled_unix_ms: u64,
+    booted_unix_ms: u64,
+}
+
+/// The state of a database's port on this host.
+enum Port {
+    Closed,
+    Open { server_started_unix_ms: u64 },
+}
+
+impl Port {
+    /// Returns `None` if the state cannot be determined.
+    async fn inspect(port: u16) -> Option<Self> {
+        let listening = run_blocking(move || proc::listening(port)).await.ok()?;
+        if listening.sockets == 0 {
+            return Some(Self::Closed);
+        }
+        Some(Self::Open {
+            server_started_unix_ms: started_unix_ms(listening.pid?)?,
+        })
+    }
+
+    const fn server_started_unix_ms(&self) -> Option<u64> {
+        match self {
+            Self::Closed => None,
+            Self::Open {
+                server_started_unix_ms,
+            } => Some(*server_started_unix_ms),
+        }
     }
 }
 
@@ -44,7 +66,7 @@ impl RecordGuard<'_> {
     /// Whether the report of the outage should wait. It waits for `SETTLE_MS` after a reboot, because
     /// `review_shared_reboot` may still withdraw the outage.
     pub(super) fn awaits_shared_reboot(&self) -> bool {
-        let is_settling = |(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS;
+        let is_settling = |it: Reboot| unix_ms().abs_diff(it.booted_unix_ms) < SETTLE_MS;
         self.outage.is_some() && self.last_reboot().is_some_and(is_settling)
     }
 
@@ -54,52 +76,51 @@ impl RecordGuard<'_> {
         let Some((_, outage)) = self.outage else {
             return;
         };
-        let Some((reboot, is_over)) = self.shared_reboot().await else {
+        let Some((reboot, own_port)) = self.shared_reboot().await else {
             return;
         };
         // `was_peer_alone` means that a peer may have served while this database was down. Once set, it
         // stays set. Otherwise, if the plan later restarted that peer, its new start time would wrongly
         // suggest that it was down for the whole outage.
         self.cache.was_peer_alone |= !outage.is_shared_with_peers(reboot);
-        if !is_over || self.cache.was_peer_alone {
+        if matches!(own_port, Port::Closed) || self.cache.was_peer_alone {
             return;
         }
         tracing::info!("every peer was down during the outage too");
         self.withdraw_outage();
     }
 
-    /// If the host has rebooted since the last sample that the previous daemon process took, returns the
-    /// time of that sample and the time of the boot.
-    fn last_reboot(&self) -> Option<(u64, u64)> {
-        let times = self.cache.earlier_sample_unix_ms.zip(booted_unix_ms());
-        times.filter(|(sampled, booted)| sampled < booted)
+    fn last_reboot(&self) -> Option<Reboot> {
+        let reboot = Reboot {
+            sampled_unix_ms: self.cache.earlier_sample_unix_ms?,
+            booted_unix_ms: booted_unix_ms()?,
+        };
+        (reboot.sampled_unix_ms < reboot.booted_unix_ms).then_some(reboot)
     }
 
-    /// Returns the times of the last reboot and of the databases' starts, and whether this node's
-    /// database listens again, which ends the outage. Returns `None` if there was no reboot, if a peer
-    /// is on another host, or if a time is unknown.
-    async fn shared_reboot(&self) -> Option<(SharedReboot, bool)> {
-        let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
-        // The listener is the process that stores the peers' writes while the database is down. Its
-        // settings have the addresses of this node's database and of the peers.
+    /// Returns the times of the last reboot and of the databases' starts, and the state of this node's
+    /// port. Returns `None` if there was no reboot, if a peer is on another host, or if a time is unknown.
+    async fn shared_reboot(&self) -> Option<(SharedReboot, Port)> {
+        let reboot = self.last_reboot()?;
         let listener = &self.coverage.as_ref()?.listener;
         let peers = self.site.link.peers();
         if peers.is_empty() || !listener.peers.iter().copied().all(is_local_address) {
             return None;
         }
-        let started = server_started_unix_ms(listener.database.port()).await?;
-        let mut starts = Vec::new();
+        let own_port = Port::inspect(listener.database.port()).await?;
+        let mut peer_starts = Vec::new();
         for peer in peers {
-            let port = resolve_one(&peer.address).await.ok()?.port();
-            starts.extend(server_started_unix_ms(port).await?);
+            let address = resolve_one(&peer.address).await.ok()?;
+            let port = Port::inspect(address.port()).await?;
+            peer_starts.extend(port.server_started_unix_ms());
         }
-        let reboot = SharedReboot {
-            sampled_unix_ms,
-            booted_unix_ms,
+        let times = SharedReboot {
+            sampled_unix_ms: reboot.sampled_unix_ms,
+            booted_unix_ms: reboot.booted_unix_ms,
             // A database that is still down cannot start earlier than now.
-            database_started_unix_ms: started.unwrap_or_else(unix_ms),
-            first_peer_started_unix_ms: starts.into_iter().min(),
+            database_started_unix_ms: own_port.server_started_unix_ms().unwrap_or_else(unix_ms),
+            first_peer_started_unix_ms: peer_starts.into_iter().min(),
         };
-        Some((reboot, started.is_some()))
+        Some((times, own_port))
     }
 }

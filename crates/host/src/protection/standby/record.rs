@@ -1,18 +1,8 @@
 //! Loads, locks and saves `standby.json`, the record of a watch.
 //!
-//! `Standby` is the component that checks that this node misses none of the writes that its peers replicate
-//! to it. A *watch* is one period of such checking, and lasts about as long as a plan. While the database
-//! is down, a helper process (the *listener*) stores the writes, and later *replays* them to the database.
-//!
-//! During a watch, `Standby` regularly takes a *sample*, which notes whether the database and the listener
-//! are running. An *outage* is a period in which neither of them received the writes. It is reported as a
-//! *possible loss*, unless a *review* (a comparison with the peers) proves that no write was missed.
-//!
-//! | The file | The loaded record |
-//! |---|---|
-//! | Is readable | Has the file's content |
-//! | Is missing | Is empty |
-//! | Is damaged | Is empty, with a possible loss if peers replicate to the node |
+//! A *watch* lasts about as long as a plan. It takes regular *samples* of whether the database or the
+//! listener receives the peers' writes. A time in which neither did is an *outage*. It is reported as a
+//! possible loss, unless a comparison with the peers (`review`) proves that no write was missed.
 //!
 //! The rest of the host's state about its data is in `State`, which has its own file and lock
 //! (`StateGuard`). The record is kept apart because a rehearsal can hold that lock for minutes. A caller
@@ -27,7 +17,7 @@ use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_node::data::missed_writes::SqlDigests;
 use aegis_updates_node::data::outage::Outage;
-use aegis_updates_node::data::replication::{Note, Report, Watch};
+use aegis_updates_node::data::replication::{ActivePlan, Note, Report, Watch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -98,6 +88,20 @@ pub(in crate::protection) async fn stored_losses(helper: &Helper) -> Vec<LostDat
 }
 
 impl Record {
+    pub(super) const fn is_watching(&self) -> bool {
+        self.coverage.is_some()
+    }
+
+    /// Attributes the watch to `plan`. A new plan resumes the samples.
+    fn follow(&mut self, plan: ActivePlan) {
+        if self.plan != Some(plan.id) {
+            self.has_last_sample = false;
+        }
+        self.plan = Some(plan.id);
+        self.is_drain = plan.is_drain;
+        self.accepts_loss = plan.accepts_loss;
+    }
+
     pub(crate) fn findings(&self) -> Vec<NodeFinding> {
         NodeFinding::join(&self.notes, &self.note_kinds)
     }
@@ -161,12 +165,9 @@ impl Standby {
             *cache = self.load_record().await?;
         }
         if let Some(plan) = self.site.link.active_plan()
-            && cache.record.coverage.is_some()
+            && cache.record.is_watching()
         {
-            cache.record.accepts_loss = plan.accepts_loss;
-            cache.record.has_last_sample &= cache.record.plan == Some(plan.id);
-            cache.record.plan = Some(plan.id);
-            cache.record.is_drain = plan.is_drain;
+            cache.record.follow(plan);
             cache.plan_seen_at = Some(Instant::now());
         }
         Ok(RecordGuard {
@@ -176,31 +177,32 @@ impl Standby {
         })
     }
 
-    /// Reads the record from disk, as the table in the module's header describes.
+    /// Reads the record from disk. A missing or damaged file counts as empty, so that it does not keep the
+    /// node from returning to rotation.
     async fn load_record(&self) -> Result<Cache, DataError> {
         let path = self.site.helper.directory.join(FILE);
         let read = run_blocking(move || json_file::read::<Record>(&path)).await;
         let state = State::load(&self.site.helper).await?;
-        // A damaged record must not keep the node from returning to rotation.
-        let read =
-            read.inspect_err(|error| tracing::warn!(%error, "ignoring the standby's record"));
-        // `state.replicates` means that peers replicate to this node.
+        if let Err(error) = &read {
+            tracing::warn!(%error, "ignoring the standby's record");
+        }
+        // If peers replicate to this node, a damaged file may have listed a loss.
         let may_hide_loss = read.is_err() && state.replicates;
         let mut record = read.ok().flatten().unwrap_or_default();
         let stored = Some(serde_json::json!(record));
         if may_hide_loss {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
-        // Whenever the daemon takes a sample, it also renews a timestamp on disk for the listener. That
-        // timestamp therefore shows when the previous daemon process took its last sample. It is ignored
-        // while a plan is restarting the database (`restart_coverage` is set), because every outage is then
-        // attributed to the plan.
-        let renewed = self.site.control().last_renewal_unix_ms();
-        let sample_unix_ms = renewed.filter(|_| state.restart_coverage.is_none());
-        // While a plan restarts the database, a watch is always in progress and a listener has run. Restore
-        // both facts from `state`, because `standby.json` may have been damaged or missing.
-        if state.restart_coverage.is_some() {
-            (record.coverage, record.has_listener_run) = (state.restart_coverage, true);
+        // The daemon renews the listener's lease with each sample, so the lease shows when the previous
+        // daemon process took its last one.
+        let mut sample_unix_ms = self.site.control().last_renewal_unix_ms();
+        if let Some(coverage) = state.restart_coverage {
+            // A plan is restarting the database, so a watch is in progress and a listener has run, even
+            // if the file has lost those facts.
+            record.coverage = Some(coverage);
+            record.has_listener_run = true;
+            // Every outage is then attributed to the plan, and not to a reboot.
+            sample_unix_ms = None;
         }
         Ok(Cache {
             record,
@@ -227,11 +229,11 @@ impl RecordGuard<'_> {
         if content != self.cache.stored {
             let path = self.site.helper.directory.join(FILE);
             let record = self.cache.record.clone();
-            let saved = run_blocking(move || match record == Record::default() {
-                true => files::remove_durably(&path),
-                false => json_file::write(&path, &record),
-            });
-            saved.await?;
+            if record == Record::default() {
+                run_blocking(move || files::remove_durably(&path)).await?;
+            } else {
+                run_blocking(move || json_file::write(&path, &record)).await?;
+            }
             self.cache.stored = content;
         }
         Ok(())

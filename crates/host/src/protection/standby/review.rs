@@ -1,17 +1,14 @@
 //! Finds out whether a node really missed replicated writes while its database was down.
 //!
-//! While the database is down, a helper process, the *listener*, normally stores the writes that the peers
-//! replicate. An *outage* is a period in which the database was down and no listener ran, as in a reboot.
-//! During a plan, the host samples the database regularly to detect outages. For each, it notes a *possible
-//! loss*: an unknown number of writes may be missing.
+//! An *outage* is a time in which the database was down and no listener ran, as in a reboot. For each, the
+//! host notes a *possible loss*: an unknown number of writes may be missing.
 //!
 //! Before the host reports that loss to the cluster, the *review* tries to rule it out. It compares a
 //! digest of each peer's SQL files with the digest from before the outage. If no digest has changed, no
-//! write was missed. Otherwise the tables' row counts may show *gaps*, which are rows that this node lacks.
+//! write was missed. Otherwise the tables' row counts may show gaps, which are rows that this node lacks.
 //!
 //! This file gathers that evidence, and `data::missed_writes` in the `node` crate returns the verdict.
-//! The review's state is stored in a `Record`, which `RecordGuard` locks. `advance_review` runs after
-//! each sample:
+//! `advance_review` runs after each sample, the periodic check for an outage:
 //!
 //! | `Record::review` | What `advance_review` does | The state ends |
 //! |---|---|---|
@@ -91,9 +88,9 @@ async fn read_digests(link: &dyn ClusterLink) -> SqlDigests {
 }
 
 impl Standby {
-    /// Reads the peers' digests at the end of an operator's drain of this node, and asks again for missing
-    /// ones. The host may be rebooted right after the drain, before the periodic reading has run, and the
-    /// review of that outage needs digests from before it.
+    /// Reads the peers' digests when an operator drains this node, and asks again for missing ones. The
+    /// host may be rebooted before the periodic reading has run, and the review of that outage needs
+    /// digests from before it.
     pub(super) async fn read_digests_for_drain(&self) -> SqlDigests {
         let link = &*self.site.link;
         let deadline = Instant::now() + DRAIN_RETRY_TIME;
@@ -106,7 +103,7 @@ impl Standby {
     }
 
     /// Returns once no review is open.
-    pub(super) async fn verdict(&self) -> Result<(), DataError> {
+    pub(super) async fn await_verdict(&self) -> Result<(), DataError> {
         while self.lock_record().await?.is_review_open() {
             sleep(POLL_INTERVAL).await;
         }
@@ -129,7 +126,7 @@ impl RecordGuard<'_> {
     /// Whether the outage is over: the database is up, and the listener is not diverting the peers' writes
     /// and has none left to deliver.
     pub(super) fn is_up_to_date(&self) -> bool {
-        !self.outage_detector.is_down() && self.is_idle()
+        !self.outage_detector.is_down() && self.is_listener_idle()
     }
 
     /// Performs the action in the table at the top of this file. The caller must take a sample first,
@@ -140,23 +137,23 @@ impl RecordGuard<'_> {
             self.review = None;
             return Ok(());
         }
-        let is_over = self.is_up_to_date();
-        if is_over && self.review.is_some() {
+        let is_outage_over = self.is_up_to_date();
+        if is_outage_over && self.review.is_some() {
             // If the listener was killed during the outage, its report on undelivered writes describes this
             // same outage. Collect that report now, so that the verdict covers it. Collected later, it
             // would count as a second loss.
             self.collect_report().await?;
         }
         match self.review {
-            None if is_over => self.refresh_digests().await,
+            None if is_outage_over => self.refresh_digests().await,
             // The possible loss has already left `unreported`, so there is nothing left to review.
-            Some(Review::Open) if !self.unreported.contains(&possible_loss()) => self.review = None,
+            Some(Review::Open) if !self.has_possible_loss() => self.review = None,
             Some(Review::Open) => {
-                if let Some(verdict) = self.judge(is_over).await? {
+                if let Some(verdict) = self.judge(is_outage_over).await? {
                     self.apply(verdict);
                 }
             }
-            Some(Review::Closed) if is_over => self.review = None,
+            Some(Review::Closed) if is_outage_over => self.review = None,
             None | Some(Review::Closed) => {}
         }
         Ok(())
@@ -173,10 +170,12 @@ impl RecordGuard<'_> {
         if let Some(refresh) = waits.refresh.take_if(|it| it.is_finished()) {
             let digests = refresh.await.unwrap_or_default();
             self.peer_digests.0.extend(digests.0);
-        } else if waits.refresh.is_none()
-            && (waits.refreshed_at).is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL)
-            && link.active_plan().is_some()
-        {
+            return;
+        }
+        let is_due = waits
+            .refreshed_at
+            .is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
+        if is_due && waits.refresh.is_none() && link.active_plan().is_some() {
             waits.refreshed_at = Some(Instant::now());
             waits.refresh = Some(tokio::spawn(async move { read_digests(&*link).await }));
         }
@@ -184,17 +183,16 @@ impl RecordGuard<'_> {
 
     /// Returns the verdict on the outage, or `None` while the review must wait. If the outage lasts too
     /// long or the peers do not respond in time, the verdict is `PossibleLoss`.
-    async fn judge(&mut self, is_over: bool) -> Result<Option<Verdict>, DataError> {
+    async fn judge(&mut self, is_outage_over: bool) -> Result<Option<Verdict>, DataError> {
         let link = &self.site.link;
-        // `is_known` is false until this daemon has loaded the cluster state, which lists the peers.
-        let is_known = link.applied().is_some();
+        let is_cluster_known = link.applied().is_some();
         // The digests come from the peers' daemons. If the cluster lists no peer with a daemon, nothing can
         // prove that the outage was harmless.
-        if is_known && link.peers().is_empty() {
+        if is_cluster_known && link.peers().is_empty() {
             return Ok(Some(Verdict::PossibleLoss));
         }
         let waits = &mut self.cache.waits;
-        if !is_over || !is_known {
+        if !is_outage_over || !is_cluster_known {
             return Ok(judge_ongoing(elapsed_ms(&mut waits.ongoing_since)));
         }
         if waits.asked_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
@@ -212,21 +210,24 @@ impl RecordGuard<'_> {
         let site = self.site;
         let members = Vec::from_iter(site.link.peers().into_iter().map(|peer| peer.name));
         let targets = replication_targets(&State::load(&site.helper).await?);
-        // `known` holds the differences in row counts from before the outage. The outage did not cause
-        // them, so their tables are left out of the gaps.
-        let known = self.coverage.as_ref().map(|it| it.row_gaps.clone());
-        let known = known.unwrap_or_default();
-        let (digests, comparison) =
-            tokio::join!(read_digests(&*site.link), compare_for_plan(site, &known));
-        // `targets` are the database's peers, and `members` are the other nodes with a daemon. If there are
-        // more targets, one of them has no daemon that could provide its digest.
-        let peers = match targets.len() > members.len() {
-            true => PeersSql::MayHaveChanged,
-            false => self.peer_digests.compare(&digests, &members),
+        // The outage did not cause the differences in row counts from before it, so their tables are left
+        // out of the gaps.
+        let earlier_gaps = self.coverage.as_ref().map(|it| it.row_gaps.clone());
+        let earlier_gaps = earlier_gaps.unwrap_or_default();
+        let (digests, comparison) = tokio::join!(
+            read_digests(&*site.link),
+            compare_for_plan(site, &earlier_gaps)
+        );
+        // Only a peer's daemon can provide its digest.
+        let has_peer_without_daemon = targets.len() > members.len();
+        let peers = if has_peer_without_daemon {
+            PeersSql::MayHaveChanged
+        } else {
+            self.peer_digests.compare(&digests, &members)
         };
         Ok(Evidence {
             peers,
-            gaps: comparison.gaps_in_level_tables(&known),
+            gaps: comparison.gaps_in_level_tables(&earlier_gaps),
             is_compared: comparison.is_complete(),
         })
     }

@@ -26,7 +26,6 @@ use tokio::time::timeout;
 use crate::helper::listener::ListenerSettings;
 use crate::protection::peers::peer_arguments;
 use crate::protection::site::Site;
-use crate::protection::state::State;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 const RESPONSE_MAX: u64 = 4096;
@@ -55,7 +54,7 @@ pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr>
     names.push(database.to_owned());
     let targets = join_all(names.iter().map(|name| resolve(name))).await;
     let routed = targets.into_iter().flatten().filter_map(route_source);
-    let connected = timeout(CONNECT_TIMEOUT, leave_trace(database)).await;
+    let connected = timeout(CONNECT_TIMEOUT, make_test_connection(database)).await;
     routed
         .map(|address| (address, 0).into())
         .chain(connected.into_iter().flatten())
@@ -67,7 +66,7 @@ pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr>
 /// The database closes the connection first, so the peer's kernel lists the connection for another minute.
 /// `measure` on the peer finds it in that list by its port, and so learns the source even after a network
 /// address translation (NAT).
-async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
+async fn make_test_connection(database: &str) -> io::Result<SocketAddr> {
     let mut stream = TcpStream::connect(database).await?;
     let source = stream.local_addr()?;
     stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").await?;
@@ -116,13 +115,6 @@ async fn recent_clients(settings: &ListenerSettings) -> BTreeSet<SocketAddr> {
         .collect()
 }
 
-/// Whether no node of the cluster is configured to replicate its writes to another. False if that is
-/// unknown.
-pub(super) async fn is_unreplicated(site: &Site) -> bool {
-    let state = State::load(&site.helper).await;
-    state.is_ok_and(|it| has_no_peers(it.last_launch())) && site.link.others_have_no_peers().await
-}
-
 /// Measures the sources of the peers with these `host:port` names, and returns `sources` with the results
 /// added. Results from an earlier plan are dropped. `settings.peers` has the addresses that the peers
 /// listen on.
@@ -138,64 +130,87 @@ pub(super) async fn measure(
         sources = Sources::default();
     }
     sources.plan = plan;
-    let earlier = recent_clients(settings).await;
-    // Ask each peer's daemon for its sources. Each one makes a test connection before it responds, so the
-    // database's connections are listed before and after the requests.
+    // Each daemon makes a test connection before it responds, so the database's connections are listed
+    // before and after the requests.
+    let earlier_clients = recent_clients(settings).await;
     let requests = members
         .iter()
         .map(|peer| site.link.sources_of(peer, settings.peers.clone()));
     let reports = join_all(requests).await;
     let clients = recent_clients(settings).await;
+    let new_clients = &clients - &earlier_clients;
     for (peer, report) in members.iter().zip(reports) {
-        if report.is_empty() {
-            continue;
-        }
-        sources
-            .measured
-            .extend(resolve(&peer.address).await.iter().map(SocketAddr::ip));
-        // A new connection from a port that the peer has reported is the peer's test connection. Its
-        // address is the source as this host sees it, after any NAT.
-        let translated = clients
-            .difference(&earlier)
-            .filter(|client| report.iter().any(|it| it.port() == client.port()));
-        for source in report.iter().chain(translated) {
-            sources.addresses.insert(source.ip().to_canonical());
+        if !report.is_empty() {
+            sources
+                .add_report(&peer.address, &report, &new_clients)
+                .await;
         }
     }
-    // A peer's daemon may be missing or unreachable. The peer's source is still known if the peer runs on
-    // this host, or if its listening address has been seen as a source.
-    let mut unknown: Vec<String> = Vec::new();
+
+    let mut unknown = Vec::new();
     for name in names {
         let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
         for &address in &addresses {
-            if is_local_address(address) {
-                let own = SocketAddr::new(address, settings.database.port());
-                sources.addresses.extend(route_source(settings.database));
-                sources.addresses.extend(route_source(own));
-                sources.measured.insert(address);
-            } else if sources.addresses.contains(&address)
-                || clients.iter().any(|it| it.ip() == address)
-            {
-                sources.measured.insert(address);
-            }
+            sources.infer(address, settings.database, &clients);
         }
         if sources.measured.is_disjoint(&addresses) {
             unknown.push(name.clone());
         }
     }
-    // A peer that is down sends no writes, so its unknown source is harmless. List only the others.
+    // A peer that is down sends no writes, so its unknown source is harmless.
+    sources.unmeasured = without_down_peers(site, unknown).await;
+    sources
+}
+
+impl Sources {
+    /// Adds the sources that the daemon of the peer at `peer_address` has reported.
+    async fn add_report(
+        &mut self,
+        peer_address: &str,
+        report: &[SocketAddr],
+        new_clients: &BTreeSet<SocketAddr>,
+    ) {
+        let listening = resolve(peer_address).await;
+        self.measured.extend(listening.iter().map(SocketAddr::ip));
+        // A new connection from a port that the peer has reported is the peer's test connection. Its
+        // address is the source as this host sees it, after any NAT.
+        let translated = new_clients
+            .iter()
+            .filter(|client| report.iter().any(|it| it.port() == client.port()));
+        for source in report.iter().chain(translated) {
+            self.addresses.insert(source.ip().to_canonical());
+        }
+    }
+
+    /// Finds the source of the peer that listens on `peer` without its daemon, which may be missing or
+    /// unreachable. That works if the peer runs on this host, or if `peer` has been seen as a source.
+    fn infer(&mut self, peer: IpAddr, database: SocketAddr, clients: &BTreeSet<SocketAddr>) {
+        if is_local_address(peer) {
+            let database_at_peer_address = SocketAddr::new(peer, database.port());
+            self.addresses.extend(route_source(database));
+            self.addresses
+                .extend(route_source(database_at_peer_address));
+            self.measured.insert(peer);
+        } else if self.addresses.contains(&peer) || clients.iter().any(|it| it.ip() == peer) {
+            self.measured.insert(peer);
+        }
+    }
+}
+
+/// Returns those of the peers' `names` that are not known to be down.
+async fn without_down_peers(site: &Site, mut names: Vec<String>) -> Vec<String> {
     let mut marked_down = Vec::new();
     for database in site.link.marked_down_databases() {
         marked_down.extend(resolve(&database).await);
-        unknown.retain(|name| *name != database);
+        names.retain(|name| *name != database);
     }
     let marked_down = &marked_down;
-    let running = join_all(unknown.into_iter().map(|name| async move {
+    let checks = names.into_iter().map(|name| async move {
         let addresses = resolve(&name).await;
-        (!is_down(&addresses, marked_down).await).then_some(name)
-    }));
-    sources.unmeasured = running.await.into_iter().flatten().collect();
-    sources
+        let may_be_running = !is_down(&addresses, marked_down).await;
+        may_be_running.then_some(name)
+    });
+    join_all(checks).await.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
