@@ -91,22 +91,17 @@ impl Fingerprint {
 /// Appends an unambiguous encoding of `value` to `bytes`. A float contributes only its sign there,
 /// and the bit pattern of its magnitude goes to `floats`.
 fn encode(value: &Value, bytes: &mut Vec<u8>, floats: &mut Vec<u64>) {
-    let text = |tag: u8, text: &str, bytes: &mut Vec<u8>| {
-        bytes.push(tag);
-        bytes.extend(text.len().to_le_bytes());
-        bytes.extend(text.as_bytes());
-    };
     match value {
         Value::Null => bytes.push(b'0'),
         Value::Bool(flag) => bytes.extend([b'b', u8::from(*flag)]),
-        Value::Number(number) => match number.as_f64().filter(|_| number.is_f64()) {
-            Some(float) => {
+        Value::Number(number) => match number.as_f64() {
+            Some(float) if number.is_f64() => {
                 bytes.extend([b'f', u8::from(float < 0.0)]);
                 floats.push(float.abs().to_bits());
             }
-            None => text(b'i', &number.to_string(), bytes),
+            _ => encode_text(b'i', &number.to_string(), bytes),
         },
-        Value::String(string) => text(b's', string, bytes),
+        Value::String(string) => encode_text(b's', string, bytes),
         Value::Array(elements) => {
             bytes.push(b'[');
             elements.iter().for_each(|it| encode(it, bytes, floats));
@@ -117,12 +112,18 @@ fn encode(value: &Value, bytes: &mut Vec<u8>, floats: &mut Vec<u64>) {
             // Sort the fields, because a `serde_json` feature that another crate enables may keep them in
             // their input order.
             for (name, field) in BTreeMap::from_iter(fields) {
-                text(b'k', name, bytes);
+                encode_text(b'k', name, bytes);
                 encode(field, bytes, floats);
             }
             bytes.push(b'}');
         }
     }
+}
+
+fn encode_text(tag: u8, text: &str, bytes: &mut Vec<u8>) {
+    bytes.push(tag);
+    bytes.extend(text.len().to_le_bytes());
+    bytes.extend(text.as_bytes());
 }
 
 #[cfg(test)]

@@ -1,12 +1,8 @@
 //! What a host tells the cluster about its node's data: the problems that an operator can still
 //! repair, and the losses that have happened without consent.
 //!
-//! A *model* is a kind of data, such as `sql` or `vault` (the secrets). An operator *consents* to a
-//! model's loss with `--accept-loss`. Without that consent, the host refuses a rollback that would lose
-//! data, and `DataStatus` reports why.
-//!
-//! The database forgets its secrets at a restart, so the host logs in, *exports* them from the old process
-//! and imports them into the new one.
+//! An operator *consents* to a model's loss with `--accept-loss`. Without that consent, the host refuses a
+//! rollback that would lose data, and `DataStatus` reports why.
 //!
 //! *Replicated writes* are the SQL writes that peers send to the node. While the database is down, the host
 //! keeps them in a *write store* and applies them later. A table is *level* if it has as many rows as on
@@ -164,18 +160,18 @@ impl LostData {
     /// Returns the phrase that introduces these losses in a message. It says "possible" unless one is
     /// certain.
     pub fn headline<'a>(losses: impl IntoIterator<Item = &'a Self>) -> &'static str {
-        match losses.into_iter().any(Self::is_certain) {
-            true => "a loss of data",
-            false => "a possible loss of data",
+        if losses.into_iter().any(Self::is_certain) {
+            "a loss of data"
+        } else {
+            "a possible loss of data"
         }
     }
-}
 
-impl fmt::Display for LostData {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Returns a phrase such as "3 records of sql".
+    fn describe_amount(&self) -> String {
         let model = &self.model;
         let is_writes = model == REPLICATED_WRITES;
-        let amount = match self.records {
+        match self.records {
             Some(1) if is_writes => "1 replicated write".to_owned(),
             Some(writes) if is_writes => format!("{writes} replicated writes"),
             None if is_writes => "some replicated writes".to_owned(),
@@ -183,7 +179,14 @@ impl fmt::Display for LostData {
             Some(records) => format!("{records} records of {model}"),
             None if model == "vault" => "an unknown number of vault secrets".to_owned(),
             None => format!("an unknown number of records of {model}"),
-        };
+        }
+    }
+}
+
+impl fmt::Display for LostData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let model = &self.model;
+        let amount = self.describe_amount();
         f.write_str(&match self.cause {
             LossCause::Restart => format!("a restart lost {amount}"),
             LossCause::Unexplained => {

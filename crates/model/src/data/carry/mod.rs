@@ -5,22 +5,29 @@
 //! is kept until the plan ends, and is renewed whenever the vault changes. The secrets therefore also
 //! survive a new release that crashes soon after its start.
 //!
-//! `Carry`, in the submodules, is the state machine that records these exports and imports. This file
-//! defines its inputs and results. They hold only counts and times: the secrets themselves never reach
-//! this crate.
+//! `Carry`, in `state`, is the state machine that records these steps:
+//!
+//! 1. `export`: the holder's secrets were written to the export file.
+//! 2. `exit`: the holder has exited, and the host finds out whether it had secrets that the export lacks.
+//! 3. `import`: the next process gets the export, and becomes the holder.
+//!
+//! This file defines its inputs and results. They hold only counts and times: the secrets themselves never
+//! reach this crate.
 
+mod exit;
+mod export;
+mod import;
 mod state;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod transitions;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::import::Imported;
 pub use self::state::{Carry, Holder};
-pub use self::transitions::Imported;
 use super::error::DataError;
 use super::reading::Loss;
 use crate::base::digest::Digest;
@@ -52,7 +59,7 @@ impl Run {
     }
 
     pub fn is_from_another_boot(&self, boot: Option<Digest>) -> bool {
-        self.boot.zip(boot).is_some_and(|(own, other)| own != other)
+        matches!((self.boot, boot), (Some(own), Some(other)) if own != other)
     }
 }
 
@@ -127,6 +134,10 @@ impl MemoryState {
             written_unix_ms: None,
             emptied_unix_ms: None,
         }
+    }
+
+    fn is_running(&self, run: Run) -> bool {
+        self.run.is_some_and(|running| run.is_same_as(running))
     }
 
     /// Returns when the vault's file was written with secrets, if that happened since `run` started.

@@ -1,18 +1,12 @@
-//! Defines `Carry`, the stored record with which a host keeps the database's secrets across a
-//! restart, and the queries on it. The sibling module `transitions` changes it.
+//! Defines `Carry`, the stored record with which a host keeps the database's secrets across a restart, and
+//! the queries on it. The sibling modules `export`, `exit` and `import` change it.
 //!
-//! Aegis keeps secrets in its *vault*, and normally forgets them when it exits. The host therefore
-//! *exports* them to a file before a stop, and *imports* them into the next process.
+//! Aegis normally forgets its secrets when it exits, so the host exports them to a file and imports them
+//! into the next process. Aegis also rewrites the vault's files at each change, although only some versions
+//! and settings read them back. The host uses their modification time to detect a change.
 //!
-//! Aegis also rewrites the vault's files at each change, although only some versions and settings read them
-//! back after a restart. The host uses the modification time of those files to detect a change.
-//!
-//! - The *holder* is the database process that has the secrets in its memory.
-//! - An *inquiry* is the host's check, after a holder's exit, of whether any secret that the export lacks
-//!   was lost. Until the inquiry ends, the `Carry` is *in doubt*.
-//! - A *debt* is what the host must still do after a holder's exit: an import, an inquiry, or both.
-//! - A *model* is a kind of data, such as `vault`.
-//! - The *ledger* is the host's durable record, from which losses are reported to the cluster.
+//! After a holder's exit, an *inquiry* finds out whether a secret that the export lacks was lost. Until it
+//! ends, the `Carry` is *in doubt*.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stored::Stored;
 use super::{Activity, Export, ExportMode, MemoryState, Run};
+use crate::data::error::WrongState;
 use crate::data::fence::Fence;
 use crate::data::status::{LossCause, LostData};
 
@@ -145,6 +140,24 @@ impl Carry {
         contents
     }
 
+    pub(super) const fn contents_mut(&mut self) -> &mut Contents {
+        let (Self::Vacant(contents) | Self::Held(contents, _) | Self::Owed(contents, ..)) = self;
+        contents
+    }
+
+    pub(super) fn holder_mut(&mut self) -> Result<&mut Holder, WrongState> {
+        match self {
+            Self::Held(_, holder) | Self::Owed(_, _, Some(holder)) => Ok(holder),
+            _ => Err(WrongState::NoHolder),
+        }
+    }
+
+    /// Moves to the state with this debt and holder, and keeps the contents.
+    pub(super) fn enter(&mut self, debt: Option<Debt>, holder: Option<Holder>) {
+        let contents = std::mem::take(self.contents_mut());
+        *self = Self::new(contents, debt, holder);
+    }
+
     pub(super) const fn debt(&self) -> Option<Debt> {
         match self {
             Self::Owed(_, debt, _) => Some(*debt),
@@ -183,19 +196,30 @@ impl Carry {
     /// Returns the losses that have not reached the ledger yet.
     pub fn losses(&self) -> Vec<LostData> {
         let Contents { lost, outdated, .. } = self.contents();
-        let describe = |model: &String| match lost.contains(model) {
-            true => LostData::new(model, None, LossCause::Restart),
-            false => LostData::new(model, None, LossCause::OutdatedExport),
+        let describe = |model: &String| {
+            let cause = if lost.contains(model) {
+                LossCause::Restart
+            } else {
+                LossCause::OutdatedExport
+            };
+            LostData::new(model, None, cause)
         };
         lost.union(outdated).map(describe).collect()
+    }
+
+    /// Forgets the losses. The caller must have passed them on to be reported.
+    pub fn clear_losses(&mut self) {
+        self.contents_mut().lost.clear();
+        self.contents_mut().outdated.clear();
     }
 
     /// Returns whether the next export replaces the export file, or is merged into it. A file that has not
     /// been imported holds the only copy of its secrets, so it must not be replaced.
     pub const fn export_mode(&self) -> ExportMode {
-        match self.is_import_due() {
-            true => ExportMode::Merge,
-            false => ExportMode::Replace,
+        if self.is_import_due() {
+            ExportMode::Merge
+        } else {
+            ExportMode::Replace
         }
     }
 
@@ -203,17 +227,21 @@ impl Carry {
     /// when the vault's files were last written. A write from before the holder's start is ignored,
     /// because an earlier process made it.
     pub fn has_changed(&self, written_unix_ms: Option<u64>) -> bool {
-        self.holder().is_some_and(|it| {
-            written_unix_ms.filter(|at_ms| *at_ms >= it.run.started_unix_ms) != it.written_unix_ms
-        })
+        let Some(holder) = self.holder() else {
+            return false;
+        };
+        let own_write_ms = written_unix_ms.filter(|at_ms| *at_ms >= holder.run.started_unix_ms);
+        own_write_ms != holder.written_unix_ms
     }
 
-    /// Whether an export exists and has all of the holder's secrets: the export was complete, and no secret
-    /// has changed since. `memory` is the host's latest observation of the process and of the vault's
-    /// files.
+    /// Whether the export has secrets, and had all of the holder's when the host last saw it.
+    pub(super) const fn has_complete_export(&self) -> bool {
+        self.export().secrets > 0 && !self.contents().is_export_partial
+    }
+
+    /// Whether the export still has all of the holder's secrets. `memory` is the host's latest observation.
     pub fn is_export_current(&self, memory: MemoryState) -> bool {
-        self.export().secrets > 0
-            && !self.contents().is_export_partial
+        self.has_complete_export()
             && self.holder().is_some()
             && !self.has_changed(memory.written_unix_ms)
     }

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::content::Measure;
+use super::content::{Content, Measure};
 use super::{OtherFile, OtherFiles, entry_of};
 
 /// The directory names and extensions that mark a write-ahead log.
@@ -43,25 +43,30 @@ pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'
 pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a str> {
     let mut new_files_by_family = BTreeMap::<_, Vec<_>>::new();
     for (path, file) in filled(after).filter(|(path, _)| !before.contains_key(*path)) {
-        let similar = new_files_by_family.entry(family(path)).or_default();
-        similar.push((path, file.content));
+        let new_files = new_files_by_family.entry(family(path)).or_default();
+        new_files.push((path, file.content));
     }
     let is_kept = |path: &String, file: &OtherFile| {
         if let Some(later) = after.get(path) {
             return !file.content.collapses_to(later.content);
         }
-        let mut similar = new_files_by_family.get(&family(path)).into_iter().flatten();
-        similar.any(|(name, content)| {
-            // A binary that cannot read a file may rename it, for example to `NAME.corrupt`. The bytes
-            // then still exist, but the database has lost the data.
-            let is_set_aside = name.starts_with(path) && *content == file.content;
-            !is_set_aside && !file.content.collapses_to(*content)
-        })
+        let new_files = new_files_by_family.get(&family(path));
+        new_files.is_some_and(|it| has_successor(path, file.content, it))
     };
     filled(before)
         .filter(|(path, file)| !is_kept(path, file))
         .map(|(path, _)| path.as_str())
         .collect()
+}
+
+/// Whether one of `new_files` may have taken over the `content` of the file that is gone from `path`.
+fn has_successor(path: &str, content: Content, new_files: &[(&String, Content)]) -> bool {
+    new_files.iter().any(|&(new_path, new_content)| {
+        // A binary that cannot read a file may rename it, for example to `NAME.corrupt`. The bytes
+        // then still exist, but the database has lost the data.
+        let is_set_aside = new_path.starts_with(path) && new_content == content;
+        !is_set_aside && !content.collapses_to(new_content)
+    })
 }
 
 /// Returns the entries in which a binary opened or deleted a file. `before` and `after` are the

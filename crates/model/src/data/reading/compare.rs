@@ -1,12 +1,10 @@
 //! Compares two readings, to find the data that the later one lacks.
 //!
-//! A `Reading` has the record counts that one database binary reported. They are grouped by *model*, a
-//! kind of data such as `sql`, and then by *item*, such as a table. The count of an *approximate* model
-//! can fall without a loss, because its records expire or reach the disk late.
+//! The count of an *approximate* model can fall without a loss, because its records expire or reach the
+//! disk late.
 //!
-//! For some models, the host also compares the counts with the data files, to find files that the binary
-//! ignores. A file is *unread* if the binary loaded no record from it. `Reading::unread_files` has an
-//! entry, possibly empty, for each model whose files were compared in this way.
+//! For some models, the host also compares the counts with the data files. A file is *unread* if the binary
+//! loaded no record from it. `Reading::unread_files` has an entry, possibly empty, for each such model.
 //!
 //! Every method that returns losses is called on the earlier reading: `before.losses(after)`.
 
@@ -44,16 +42,13 @@ impl Reading {
         let mut items = Vec::new();
         for (name, &count) in before {
             let remaining = later.count(model, name).unwrap_or(0);
-            // The count of an approximate model can fall without a loss, so only a fall by more than half
-            // counts.
             let tolerated = if is_approximate { count / 2 } else { 0 };
             if count.saturating_sub(remaining) > tolerated {
                 missing += count - remaining;
                 items.push(name.clone());
             }
         }
-        // Records with a time to live (TTL) are counted apart from the items. They count as lost only if
-        // all are gone and expiry cannot explain that. They are then reported as the item `EXPIRING_ITEM`.
+        // Records with a time to live (TTL) are counted apart from the items.
         if let Some(dropped) = self.dropped_expiring(model, later) {
             missing += dropped;
             total += dropped;
@@ -134,13 +129,17 @@ impl Reading {
     pub fn differences(&self, other: &Self) -> BTreeSet<(String, String)> {
         let mut differing = BTreeSet::new();
         for model in self.models.keys() {
-            if let Some((first, second)) = self.items(model).zip(other.items(model)) {
+            if let Some(first) = self.items(model)
+                && let Some(second) = other.items(model)
+            {
                 let names = first.keys().chain(second.keys());
                 let names = names.filter(|name| first.get(*name) != second.get(*name));
                 differing.extend(names.map(|name| (model.clone(), name.clone())));
             }
-            let expiring = self.expiring(model).zip(other.expiring(model));
-            if expiring.is_some_and(|(first, second)| first.count != second.count) {
+            if let Some(first) = self.expiring(model)
+                && let Some(second) = other.expiring(model)
+                && first.count != second.count
+            {
                 differing.insert((model.clone(), EXPIRING_ITEM.to_owned()));
             }
         }

@@ -155,12 +155,12 @@ impl fmt::Display for Loss {
             Amount::Values(items) => write!(f, "{model}: values differ in {}", format_names(items)),
             Amount::Files(files) => write!(f, "{model}: all in {}", format_names(files)),
             Amount::Changes { now, copy, unread } => {
-                match now.zip(*copy) {
-                    Some((now, copy)) => write!(
+                match (now, copy) {
+                    (Some(now), Some(copy)) => write!(
                         f,
                         "changes to {model} since the roll, with {now} records now and {copy} in the copy"
                     )?,
-                    None => write!(f, "any changes to {model} since the roll")?,
+                    _ => write!(f, "any changes to {model} since the roll")?,
                 }
                 if !unread.is_empty() {
                     let files = format_names(unread);

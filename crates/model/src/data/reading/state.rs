@@ -1,12 +1,9 @@
 //! Finds the data losses that a comparison of record counts would miss.
 //!
-//! A `Reading` has the record counts that one database binary reported, by *model*: a kind of data
-//! such as `sql`. Counts miss a loss if the binary *lacks* the model (it has no API route for it),
-//! if the records are not saved yet, or if they expire. `ModelState` adds the facts for those
-//! cases.
+//! Counts miss a loss if the binary *lacks* the model (it has no API route for it), if the records are not
+//! saved yet, or if they expire. `ModelState` adds the facts for those cases.
 //!
-//! A *trial* runs binaries one after the other on a scratch copy of the files. In a method that
-//! compares two readings for losses, `self` is the earlier reading.
+//! In a method that compares two readings for losses, `self` is the earlier reading.
 
 use std::collections::BTreeSet;
 
@@ -74,12 +71,16 @@ impl Reading {
     /// content. If this reading's binary ignored exactly the same files, nothing gets worse, so that model
     /// is omitted.
     pub fn ignored_by(&self, later: &Self) -> Vec<Loss> {
-        let loss = |model: &String| {
-            let files = later.ignored_files(model)?;
-            (self.ignored_files(model) != Some(files))
-                .then(|| Loss::new(model, Amount::Files(files.iter().cloned().collect())))
-        };
-        later.states.keys().filter_map(loss).collect()
+        let mut losses = Vec::new();
+        for model in later.states.keys() {
+            if let Some(files) = later.ignored_files(model)
+                && self.ignored_files(model) != Some(files)
+            {
+                let files = files.iter().cloned().collect();
+                losses.push(Loss::new(model, Amount::Files(files)));
+            }
+        }
+        losses
     }
 
     /// Returns the files that had content after this binary's stop, and have none after the stop of the
@@ -152,8 +153,8 @@ impl Reading {
             after.count == 0
                 && before.last_expiry_unix_ms > after.counted_unix_ms + EXPIRY_MARGIN_MS
         };
-        (later.lacks(model) || later.expiring(model).is_some_and(vanished_early))
-            .then_some(before.count)
+        let are_all_lost = later.lacks(model) || later.expiring(model).is_some_and(vanished_early);
+        are_all_lost.then_some(before.count)
     }
 }
 

@@ -1,10 +1,7 @@
 //! The notes that the data checks add to a plan, with the text that the operator sees.
 //!
-//! - A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
-//! - A *trial* runs binaries on a temporary copy, and the *rehearsal* is the set of trials before a
-//!   restart.
-//! - A restart of Aegis erases its secrets and the settings of its *shield* (its request filter). To
-//!   *carry* them is to export them before the restart, and to import them afterwards.
+//! - To *carry* the secrets and the settings of Aegis's *shield* (its request filter) is to export them
+//!   before a restart, which erases them, and to import them afterwards.
 //! - To *convert* a model is to rewrite its files in the format that the old binary reads.
 //! - *Direct clients* connect without a load balancer, and wait while their node restarts.
 

@@ -1,13 +1,8 @@
 //! The reasons why the data checks refuse a restart, or keep a restarted node out of rotation, with
 //! the message that the operator sees.
 //!
-//! - A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
-//! - A *trial* runs binaries on a scratch copy, and the *rehearsal* is the set of trials before a restart.
-//! - A restart of Aegis erases its secrets. To *carry* them is to log in and export them before the restart,
-//!   and to import them afterwards.
-//! - To *convert* a model is to rewrite it in a form that the previous binary reads, for a rollback.
-//! - A `Consent` holds the models whose loss the operator must accept. In a message, it prints as the advice
-//!   to add `--accept-loss` with those models.
+//! In a message, a `Consent` prints as the advice to add `--accept-loss` with its models. To *convert* a
+//! model is to rewrite it in a form that the previous binary reads, for a rollback.
 
 use std::collections::BTreeSet;
 

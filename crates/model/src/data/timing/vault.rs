@@ -66,60 +66,69 @@ impl VaultSize {
         sizes.partition(|size| *size < LARGE_VALUE_BYTES).into()
     }
 
-    /// Estimates the size of each value, in the order of the import, which starts with the
-    /// smallest.
+    /// Estimates the size of each value, in the order of the import, which starts with the smallest.
     ///
     /// If the sample covers every secret, it gives the sizes directly. Otherwise it gives their
-    /// distribution, and the file gives their total. The total may exceed what the sample explains. The
-    /// excess is either a few large secrets, which are imported last, or old versions, which are not
-    /// imported. In neither case does it slow down the earlier writes, so it is added to the last value.
+    /// distribution, and the file gives their total.
     pub(crate) fn value_sizes(&self) -> Vec<u64> {
-        let is_partial = (self.sample.len() as u64) < self.secrets;
-        let total = self.value_bytes().filter(|_| is_partial);
-        let mut sample = self.sample.clone();
-        sample.sort_unstable();
-        // The sizes never add up to more than the total.
-        let mut remaining = total.unwrap_or(u64::MAX);
-        let mut sizes = Vec::new();
-        for index in 0..self.secrets {
-            // Stretch the sorted sample over all secrets. Without a sample, they share the total evenly.
-            let rank = index * sample.len() as u64 / self.secrets;
-            let size = match sample.get(rank as usize) {
-                Some(size) => remaining.min(*size),
-                None => total.unwrap_or(0) / self.secrets,
-            };
-            remaining -= size;
-            sizes.push(size);
-        }
-        if total.is_some()
-            && let Some(last) = sizes.last_mut()
-        {
-            *last += remaining;
+        let mut sizes = self.sizes_by_sample();
+        let is_sample_partial = (self.sample.len() as u64) < self.secrets;
+        if is_sample_partial && let Some(total) = self.value_bytes() {
+            if self.sample.is_empty() {
+                sizes.fill(total / self.secrets);
+            }
+            fit_to_total(&mut sizes, total);
         }
         sizes
     }
+
+    /// Stretches the sorted sample over all secrets: `[900, 10]` gives `[10, 10, 900, 900]` for four
+    /// secrets. Without a sample, every size is 0.
+    fn sizes_by_sample(&self) -> Vec<u64> {
+        let mut sample = self.sample.clone();
+        sample.sort_unstable();
+        let size_of_secret = |index: u64| {
+            let rank = index * sample.len() as u64 / self.secrets;
+            sample.get(rank as usize).copied().unwrap_or(0)
+        };
+        (0..self.secrets).map(size_of_secret).collect()
+    }
 }
 
-/// Returns the time to write values of these `sizes` in order. The parameter `sample` is unrelated to
-/// `VaultSize::sample`: it holds the measured times of the first writes. If only one write was measured,
-/// every write is assumed to take that long.
+/// Makes `sizes` add up to `total`, by changing the last ones.
+///
+/// Bytes that the sizes do not explain are either a few large secrets, which are imported last, or old
+/// versions, which are not imported. Neither slows down the earlier writes, so the last value gets them.
+fn fit_to_total(sizes: &mut [u64], total: u64) {
+    let mut remaining = total;
+    for size in sizes.iter_mut() {
+        *size = remaining.min(*size);
+        remaining -= *size;
+    }
+    if let Some(last) = sizes.last_mut() {
+        *last += remaining;
+    }
+}
+
+/// Returns the time to write values of these `sizes` in order, given the `measured` times of the first
+/// writes. If only one write was measured, every write is assumed to take that long.
 ///
 /// The time of a write grows linearly with the size of the vault, so this fits a line and sums it over all
 /// writes. The line goes through the medians of the earlier and the later half of the measured times, so
 /// that one stalled write does not tilt it.
-pub fn extrapolate_writes(sample: &[Duration], sizes: &[u64]) -> Duration {
-    if sample.len() >= sizes.len() {
-        return sample.iter().sum();
+pub fn extrapolate_writes(measured: &[Duration], sizes: &[u64]) -> Duration {
+    if measured.len() >= sizes.len() {
+        return measured.iter().sum();
     }
-    if sample.len() < 2 {
-        return median(sample).mul_f64(sizes.len() as f64);
+    if measured.len() < 2 {
+        return median(measured).mul_f64(sizes.len() as f64);
     }
     // The size of the vault after each write.
     let vault_sizes = Vec::from_iter(sizes.iter().scan(0_u64, |stored, size| {
         *stored += size + RECORD_BYTES;
         Some(*stored as f64)
     }));
-    let (earlier, later) = sample.split_at(sample.len() / 2);
+    let (earlier, later) = measured.split_at(measured.len() / 2);
     let earlier_size = vault_sizes[earlier.len() / 2];
     let later_size = vault_sizes[earlier.len() + later.len() / 2];
     let growth = median(later).saturating_sub(median(earlier));
