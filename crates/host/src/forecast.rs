@@ -2,11 +2,7 @@
 //! would lose, why the host would refuse it, and what clients would see meanwhile.
 //!
 //! It changes nothing, and reports nothing that it could not determine. An empty `Forecast` is
-//! therefore no guarantee. The plan itself repeats the checks, and also runs a *rehearsal*, which
-//! tries the binaries on a copy of the data.
-//!
-//! A *model* is one kind of data, such as `sql`. The *listener* is the root process that shuts
-//! clients out during the restart, and stores the writes that peers replicate meanwhile.
+//! therefore no guarantee. The plan itself repeats the checks, and also runs a rehearsal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,13 +48,21 @@ pub struct Forecaster<'a> {
     pub has_no_balancer: bool,
 }
 
+/// The cached warnings and the firewall test, which decide whether the forecast needs the slow probes.
+struct QuickChecks {
+    /// Counting, the rehearsal's sandbox or the listener may not work, so each must be probed. If false,
+    /// all three are assumed to work.
+    has_trouble: bool,
+    /// How the operator's firewall would lock the daemon out.
+    firewall: Option<String>,
+}
+
 impl Forecaster<'_> {
     /// Predicts the restart's effect on data and clients.
     pub async fn forecast(&self) -> Forecast {
         let adapter = &self.catalog.adapter;
         let mut forecast = Forecast::default();
-        // A plan with `--in-flight delegate` has the database hand its clients' sessions to its next
-        // process. Not every database supports that.
+        // With `--in-flight delegate`, the database must hand its clients' sessions to its next process.
         forecast.cannot_delegate = adapter.can_delegate().is_err();
         let Some(launch) = self.launch().await else {
             return forecast;
@@ -66,68 +70,80 @@ impl Forecaster<'_> {
         let is_in_memory = self.lacks_directory(Some(&launch));
         if is_in_memory {
             forecast.erases = self.erased_models(&launch).await;
-            // Without a data directory, the host cannot count time-series points, so it assumes that
-            // some exist.
-            forecast.erases.insert(POINTS_MODEL.to_owned());
         }
 
-        // While the listener shuts clients out, the daemon reaches the database from a special source
-        // address. Test whether the operator's firewall blocks that address, which would lock the daemon
-        // out. The result is never cached, so that a plan is accepted as soon as the operator has corrected
-        // the firewall.
-        let firewall = async {
-            match adapter.can_refuse_clients() {
-                true => find_obstacle(self.address).await,
-                false => None,
-            }
-        };
-        let (warnings, firewall) = tokio::join!(self.preview.warnings(), firewall);
-        // The cached warnings cover three abilities: counting the records, creating the rehearsal's
-        // sandbox and running the listener. If there is no warning and no firewall problem, all three
-        // are assumed to work. Otherwise each is probed again below, to find out which one fails.
-        let has_trouble = !warnings.is_empty() || firewall.is_some();
-        let is_countable = match has_trouble {
-            true => adapter.is_countable().await,
-            false => Some(true),
-        };
-        if is_countable != Some(true) {
-            // A database whose records cannot be counted gets no data checks. The listener is part of
-            // those checks, so nothing shuts its clients out.
+        let checks = self.quick_checks().await;
+        if checks.has_trouble {
+            let is_countable = adapter.is_countable().await;
+            // A database whose records cannot be counted gets no data checks, and so no listener.
             if is_countable == Some(false) && adapter.can_refuse_clients() {
                 forecast.clients = Some(ClientImpact::Unprotected);
             }
-            return forecast;
+            if is_countable != Some(true) {
+                return forecast;
+            }
         }
 
         let forgets = timeout(FORGETS_TIMEOUT, Box::pin(self.forgotten(&launch))).await;
         forecast.forgets = forgets.unwrap_or_default();
-        forecast.cannot_rehearse =
-            has_trouble && !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
-        // The rest of the forecast concerns the listener, which works only with Aegis.
-        if !adapter.can_refuse_clients() {
-            return forecast;
+        if checks.has_trouble && !is_in_memory {
+            forecast.cannot_rehearse = self.is_unavailable(Job::ProbeSandbox).await;
         }
+        if adapter.can_refuse_clients() {
+            self.add_listener_forecast(&mut forecast, &launch, checks)
+                .await;
+        }
+        forecast
+    }
 
-        let cannot_listen = has_trouble && self.is_unavailable(Job::ProbeListener).await;
-        // If the listener cannot run, the daemon needs no special source address, so a firewall that blocks
-        // that address is no problem.
-        forecast.firewall = firewall.filter(|_| !cannot_listen).map(|it| it.to_string());
-        forecast.misses_writes = cannot_listen
-            && !CommandLine::of(&launch).peers.is_empty()
-            && adapter.accepts_replication().await == Some(true);
-        if let Ok(listener) = local_settings(self.address, Some(&launch)).await {
-            let shuts_clients_out = listener.refuses_clients && !cannot_listen;
-            forecast.clients = Some(match (shuts_clients_out, self.clients_wait) {
-                (false, _) => ClientImpact::Unprotected,
-                (true, false) => ClientImpact::Refused,
-                (true, true) => ClientImpact::Wait,
-            });
+    async fn quick_checks(&self) -> QuickChecks {
+        let (warnings, firewall) = tokio::join!(self.preview.warnings(), self.firewall_obstacle());
+        QuickChecks {
+            has_trouble: !warnings.is_empty() || firewall.is_some(),
+            firewall,
+        }
+    }
+
+    /// Tests whether the operator's firewall would lock the daemon out. While the listener shuts clients
+    /// out, the daemon reaches the database from a special source address, which that firewall may block.
+    /// The result is never cached, so that a corrected firewall takes effect at once.
+    async fn firewall_obstacle(&self) -> Option<String> {
+        if !self.catalog.adapter.can_refuse_clients() {
+            return None;
+        }
+        find_obstacle(self.address).await.map(|it| it.to_string())
+    }
+
+    /// Adds what depends on the listener: what clients see, and whether the peers' writes are stored.
+    async fn add_listener_forecast(
+        &self,
+        forecast: &mut Forecast,
+        launch: &Launch,
+        checks: QuickChecks,
+    ) {
+        let cannot_listen = checks.has_trouble && self.is_unavailable(Job::ProbeListener).await;
+        if cannot_listen {
+            let has_peers = !CommandLine::of(launch).peers.is_empty();
+            forecast.misses_writes =
+                has_peers && self.catalog.adapter.accepts_replication().await == Some(true);
+        } else {
+            // Only a running listener makes the daemon use the address that the firewall blocks.
+            forecast.firewall = checks.firewall;
+        }
+        if let Ok(listener) = local_settings(self.address, Some(launch)).await {
+            let impact = if cannot_listen || !listener.refuses_clients {
+                ClientImpact::Unprotected
+            } else if self.clients_wait {
+                ClientImpact::Wait
+            } else {
+                ClientImpact::Refused
+            };
+            forecast.clients = Some(impact);
         }
         // A plan normally waits for load balancers to notice a drain. That is needless if there is no
         // balancer, and clients wait through the restart.
         forecast.skips_balancer_waits =
             self.has_no_balancer && forecast.clients == Some(ClientImpact::Wait);
-        forecast
     }
 
     /// Predicts whether the restart would apply an *edit*: a change that an operator has made to the
@@ -141,29 +157,28 @@ impl Forecaster<'_> {
         let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
         // `next` holds the settings of the next start, and has a description if they include an edit.
         let has_edit = next.description.is_some();
+        let drift = reported_drift(manager).await;
         let mut forecast = SettingsForecast::default();
-        forecast.edit = has_edit.then(|| next.to_string());
-
-        let status = manager.manager_status().await;
-        // If the process manager cannot be queried, its status repeats that error as drift. Ignore such
-        // drift, because the query may succeed when the plan runs.
-        let drift = status
-            .drift
-            .filter(|it| status.problem.as_ref() != Some(it));
         forecast.is_drift = drift.is_some() || (has_edit && next.is_drift());
-        // The preview describes either the edit or the drift, and prefers the edit.
-        forecast.drift = drift.filter(|_| !has_edit);
+        if has_edit {
+            forecast.edit = Some(next.to_string());
+        } else {
+            forecast.drift = drift;
+        }
 
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));
-        // `notes` are warnings for the operator. A note that `is_hidden` warns that the next settings
-        // cannot be determined or rehearsed, which matters only if there is an edit. `restart_warnings` are
-        // shown only for a plan that restarts the database without changing its binary.
-        for note in notes.iter().filter(|it| has_edit || !it.is_hidden()) {
-            match note.concerns_only_restarts() {
-                true => forecast.restart_warnings.push(note.for_preview()),
-                false => forecast.warnings.push(note.for_preview()),
+        for note in &notes {
+            // That the next settings cannot be determined or rehearsed matters only if there is an edit.
+            if note.is_hidden() && !has_edit {
+                continue;
+            }
+            // `restart_warnings` are shown only for a plan that keeps the binary.
+            if note.concerns_only_restarts() {
+                forecast.restart_warnings.push(note.for_preview());
+            } else {
+                forecast.warnings.push(note.for_preview());
             }
         }
         Some(forecast)
@@ -182,13 +197,16 @@ impl Forecaster<'_> {
     /// Whether the database needs a data directory to save anything, and neither the daemon's
     /// configuration nor `launch` names one.
     fn lacks_directory(&self, launch: Option<&Launch>) -> bool {
+        self.catalog.adapter.is_in_memory_without_data_dir() && self.data_location(launch).is_none()
+    }
+
+    fn data_location(&self, launch: Option<&Launch>) -> Option<Location> {
         let Catalog {
             adapter,
             data_dir,
             helper,
         } = self.catalog;
-        adapter.is_in_memory_without_data_dir()
-            && Location::find(adapter, data_dir.as_ref(), launch, &helper.directory).is_none()
+        Location::find(adapter, data_dir.as_ref(), launch, &helper.directory)
     }
 
     /// Returns the running database's arguments and environment, or `None` if it is not running.
@@ -207,16 +225,11 @@ impl Forecaster<'_> {
     /// Returns the kinds of data that every restart loses, such as login sessions. A plan only reports
     /// these, and does not need `--accept-loss` for them.
     async fn forgotten(&self, launch: &Launch) -> Vec<String> {
-        let Catalog {
-            adapter,
-            data_dir,
-            helper,
-        } = self.catalog;
-        let Ok(aegis) = adapter.as_aegis() else {
+        let Ok(aegis) = self.catalog.adapter.as_aegis() else {
             return Vec::new();
         };
         let mut kinds = aegis.forgotten(self.carries_secrets).await;
-        let location = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory);
+        let location = self.data_location(Some(launch));
         // `OLD_SECRETS` stands for the earlier versions of the secrets. A restart loses them unless the
         // vault has a key file. The daemon's systemd sandbox can hide the data directory, so the key counts
         // as missing only if that directory is visible.
@@ -237,10 +250,22 @@ impl Forecaster<'_> {
     /// those models, so the result includes them.
     async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
         let adapter = &self.catalog.adapter;
-        let models = volatile::models(adapter, launch).await.unwrap_or_default();
-        match adapter.probe_count().await {
-            Err(why) if why.is_login() => models,
-            _ => &models - &adapter.models_in_memory(),
+        let mut models = volatile::models(adapter, launch).await.unwrap_or_default();
+        let cannot_log_in = adapter.probe_count().await.is_err_and(|why| why.is_login());
+        if !cannot_log_in {
+            models = &models - &adapter.models_in_memory();
         }
+        // Without a data directory, the host cannot count time-series points, so it assumes that some exist.
+        models.insert(POINTS_MODEL.to_owned());
+        models
     }
+}
+
+/// Returns the drift that the process manager reports. If the manager cannot be queried, its status repeats
+/// that error as drift. Such drift is ignored, because the query may succeed when the plan runs.
+async fn reported_drift(manager: &dyn ProcessManager) -> Option<String> {
+    let status = manager.manager_status().await;
+    status
+        .drift
+        .filter(|it| status.problem.as_ref() != Some(it))
 }

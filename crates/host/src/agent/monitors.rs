@@ -1,15 +1,11 @@
-//! The periodic tasks that run beside the *driver*, the loop that runs the host state machine.
-//!
-//! Most tasks use the *protector*, the component that checks the database's data across restarts. They end
-//! at once on a host that has none.
-//!
-//! The *listener* is a process that occupies the database's address during a plan's restart. It makes
-//! clients wait, and stores the writes that the database's peers replicate.
+//! The periodic tasks that run beside the driver's loop. Those that need the protector end at once on a host
+//! that has none.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_host_os::since_boot_ms;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::data::records::Delivery;
 use aegis_updates_node::data::replication::PAUSE_MAX_MS;
 use aegis_updates_node::host_machine::Input;
@@ -19,10 +15,12 @@ use tokio::time::{sleep, timeout};
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
-use crate::protection::RunMonitor;
+use crate::protection::{Protector, RunMonitor};
 
-/// The normal interval of the tasks. It is named for the check that the process manager is running.
-const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The normal interval of the tasks.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The longer interval after an attempt that did not succeed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The shorter interval of the tasks that look after the listener during a plan.
 const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -38,18 +36,18 @@ pub(super) fn spawn(
     tasks.spawn(monitor_service(effects.clone()));
     tasks.spawn(monitor_pauses(effects.clone()));
     tasks.spawn(monitor_commands(effects.clone()));
-    tasks.spawn(record_first_evaluation(effects.clone()));
+    tasks.spawn(record_ecosystem_settings(effects.clone()));
     tasks
 }
 
 /// Records the settings that PM2's ecosystem file declares, unless they are recorded already. The host
 /// later compares the file with that record, to detect an operator's edit. Retries until the database and
 /// its process manager are running.
-async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
+async fn record_ecosystem_settings(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector()
         && protector.settings.record_first_evaluation().await.is_none()
     {
-        sleep(MANAGER_CHECK_INTERVAL * 5).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -61,19 +59,15 @@ async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
 /// `unblock_commands` resets the command's connections, so that it stops waiting.
 async fn monitor_commands(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
-        let is_urgent = match protector.fence.unblock_commands().await {
-            Ok(()) => protector.site.link.active_plan().is_some(),
+        let interval = match protector.fence.unblock_commands().await {
+            Ok(()) if protector.site.link.active_plan().is_some() => LISTENER_CHECK_INTERVAL,
+            Ok(()) => INTERVAL,
             Err(why) => {
                 tracing::warn!(%why, "cannot reset the connection of a command that delays the restart");
-                false
+                INTERVAL
             }
         };
-        sleep(if is_urgent {
-            LISTENER_CHECK_INTERVAL
-        } else {
-            MANAGER_CHECK_INTERVAL
-        })
-        .await;
+        sleep(interval).await;
     }
 }
 
@@ -84,8 +78,8 @@ async fn monitor_commands(effects: Arc<dyn HostEffects>) {
 /// work is not mistaken for a pause.
 async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
-        let due_ms = since_boot_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
-        sleep(MANAGER_CHECK_INTERVAL).await;
+        let due_ms = since_boot_ms() + INTERVAL.as_millis() as u64;
+        sleep(INTERVAL).await;
         if since_boot_ms() > due_ms + PAUSE_MAX_MS
             && let Err(why) = protector.standby.note_pause().await
         {
@@ -94,16 +88,20 @@ async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     }
 }
 
-/// Calls `maintain_service` periodically, and less often after an error. That call has two duties. If
-/// several nodes were started from one binary file, it keeps the highest version that they run in that
-/// file. It also removes what a finished plan has added to the process manager's configuration.
+/// Calls `HostEffects::maintain_service` periodically, and less often after an error.
 async fn monitor_service(effects: Arc<dyn HostEffects>) {
-    // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
     loop {
-        sleep(MANAGER_CHECK_INTERVAL * if last_error.is_some() { 5 } else { 1 }).await;
+        let interval = if last_error.is_some() {
+            RETRY_INTERVAL
+        } else {
+            INTERVAL
+        };
+        sleep(interval).await;
         let error = effects.maintain_service().await.err();
-        if let Some(why) = error.as_ref().filter(|_| error != last_error) {
+        if error != last_error
+            && let Some(why) = &error
+        {
             tracing::warn!(%why, "cannot maintain the database's service");
         }
         last_error = error;
@@ -119,7 +117,7 @@ async fn monitor_process_manager(
     // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
     loop {
-        sleep(MANAGER_CHECK_INTERVAL).await;
+        sleep(INTERVAL).await;
         match effects.ensure_manager_running().await {
             Ok(None) => last_error = None,
             Ok(Some(detail)) => {
@@ -148,9 +146,7 @@ async fn monitor_runs(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSend
     Box::pin(monitor.run(|delivery| report(&events, delivery))).await;
 }
 
-/// Keeps the listener running during a plan, and reports the replicated writes that the node may have
-/// missed. `protector.standby` manages the listener and finds those losses. It returns each loss again in
-/// every pass, until this task confirms that the ledger has stored the loss.
+/// Runs `check_replication` periodically, and more often during a plan.
 async fn monitor_replication(
     effects: Arc<dyn HostEffects>,
     events: mpsc::UnboundedSender<DriverEvent>,
@@ -162,19 +158,10 @@ async fn monitor_replication(
     let mut last_error = None;
     loop {
         let is_plan_active = protector.site.link.active_plan().is_some();
-        let pass = async {
-            let losses = protector.standby.watch_replication().await?;
-            let delivery = Delivery {
-                losses: losses.clone(),
-                ..Delivery::default()
-            };
-            match report(&events, delivery).await {
-                true => protector.standby.confirm_losses_reported(&losses).await,
-                false => Ok(()),
-            }
-        };
-        let error = pass.await.err();
-        if let Some(why) = error.as_ref().filter(|_| error != last_error) {
+        let error = check_replication(protector, &events).await.err();
+        if error != last_error
+            && let Some(why) = &error
+        {
             tracing::warn!(%why, "cannot maintain the write listener");
         }
         last_error = error;
@@ -184,14 +171,31 @@ async fn monitor_replication(
             // then, the downtime would be reported as writes that the node missed during the plan.
             let _ = timeout(LISTENER_CHECK_INTERVAL, protector.standby.plan_end()).await;
         } else {
-            sleep(MANAGER_CHECK_INTERVAL).await;
+            sleep(INTERVAL).await;
         }
     }
 }
 
-/// Logs a `Delivery` and passes it to the state machine. A delivery holds the findings (notes for the
-/// operator) and the data losses that the checks have produced. Returns true once the ledger has stored the
-/// delivery, and false if the delivery is empty or the driver has stopped.
+/// Keeps the listener running during a plan, and reports the replicated writes that the node may have
+/// missed. `watch_replication` returns each loss again until the ledger is confirmed to have it.
+async fn check_replication(
+    protector: &Protector,
+    events: &mpsc::UnboundedSender<DriverEvent>,
+) -> Result<(), DataError> {
+    let losses = protector.standby.watch_replication().await?;
+    let delivery = Delivery {
+        losses: losses.clone(),
+        ..Delivery::default()
+    };
+    let is_stored = report(events, delivery).await;
+    if is_stored {
+        protector.standby.confirm_losses_reported(&losses).await?;
+    }
+    Ok(())
+}
+
+/// Logs the findings and losses in `delivery`, and passes them to the state machine. Returns true once the
+/// ledger has stored them, and false if there are none or the driver has stopped.
 async fn report(events: &mpsc::UnboundedSender<DriverEvent>, delivery: Delivery) -> bool {
     if delivery.is_empty() {
         return false;

@@ -32,11 +32,14 @@ const DISCOVERY_TIME: Millis = Millis::seconds(5);
 /// polls of further balancers count as anonymous.
 const TRACKED_MAX: usize = 64;
 
+/// A balancer's address, and the name that it sends.
+type BalancerId = (IpAddr, String);
+
 /// The balancers that have polled recently. The list is stored across a restart of the daemon, because a
 /// slow balancer may not poll the new daemon within `DISCOVERY_TIME`, and would be overlooked.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownBalancers {
-    named: BTreeSet<(IpAddr, String)>,
+    named: BTreeSet<BalancerId>,
     /// Whether there was a recent anonymous poll.
     has_unnamed: bool,
 }
@@ -45,11 +48,10 @@ pub(crate) struct KnownBalancers {
 #[derive(Debug)]
 pub(crate) struct Balancers {
     started_ms: u64,
-    /// Each named balancer's last poll, by the balancer's address and name: the readiness that the host
-    /// sent (`ready`), and the time of the poll (`since_ms`).
-    named: BTreeMap<(IpAddr, String), Acknowledgement>,
+    /// Each named balancer's last poll: the readiness that the host sent, and when.
+    named: BTreeMap<BalancerId, Acknowledgement>,
     /// The named balancers that polled the previous daemon and have not polled this one yet.
-    expected: BTreeSet<(IpAddr, String)>,
+    expected: BTreeSet<BalancerId>,
     /// The time of the last anonymous poll.
     anonymous_poll_ms: Option<u64>,
     /// The time of the last agent check without a name.
@@ -57,13 +59,19 @@ pub(crate) struct Balancers {
     /// The addresses that probably belong to balancers without a name, each with the time of its last agent
     /// check. An address is added if its check follows another recent check without a name.
     nameless_checkers: BTreeMap<IpAddr, u64>,
-    /// For each client of `/ready`: the time of its last request, and whether that request followed another
-    /// recent one from the same client.
-    ready_clients: BTreeMap<IpAddr, (u64, bool)>,
+    /// The last request of each client of `/ready`.
+    ready_clients: BTreeMap<IpAddr, ReadyRequest>,
     /// The time of the last poll of any kind.
     polled_ms: Option<u64>,
     /// The operator has configured hooks, commands that tell a balancer about each drain.
     has_hooks: bool,
+}
+
+#[derive(Debug)]
+struct ReadyRequest {
+    at_ms: u64,
+    /// It followed another recent request from the same client.
+    is_repeated: bool,
 }
 
 impl Balancers {
@@ -94,22 +102,26 @@ impl Balancers {
     /// Returns what the next daemon should know: the balancers that have polled recently, or are
     /// still expected.
     pub(crate) fn known(&self, now_ms: u64) -> KnownBalancers {
-        let recent = self
-            .named
-            .iter()
-            .filter(|(_, poll)| is_recent(poll.since_ms, now_ms));
-        let expected = self
-            .expected
-            .iter()
-            .filter(|_| is_recent(self.started_ms, now_ms));
+        let recent = self.recent_polls(now_ms).map(|(balancer, _)| balancer);
+        let mut named: BTreeSet<_> = recent.cloned().collect();
+        if self.is_expecting(now_ms) {
+            named.extend(self.expected.iter().cloned());
+        }
         KnownBalancers {
-            named: recent
-                .map(|(balancer, _)| balancer)
-                .chain(expected)
-                .cloned()
-                .collect(),
+            named,
             has_unnamed: self.has_anonymous_poll(now_ms),
         }
+    }
+
+    /// Returns the last poll of each named balancer that has polled recently.
+    fn recent_polls(&self, now_ms: u64) -> impl Iterator<Item = (&BalancerId, &Acknowledgement)> {
+        let polls = self.named.iter();
+        polls.filter(move |(_, poll)| is_recent(poll.since_ms, now_ms))
+    }
+
+    /// Whether this daemon still waits for the first poll of a balancer that the previous daemon knew.
+    fn is_expecting(&self, now_ms: u64) -> bool {
+        !self.expected.is_empty() && is_recent(self.started_ms, now_ms)
     }
 
     fn has_anonymous_poll(&self, now_ms: u64) -> bool {
@@ -118,7 +130,7 @@ impl Balancers {
     }
 
     /// Records which readiness the host has sent to the balancer with this address and name.
-    pub(crate) fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
+    pub(crate) fn record_named(&mut self, balancer: BalancerId, poll: Acknowledgement) {
         self.polled_ms = self.polled_ms.max(Some(poll.since_ms));
         self.expected.remove(&balancer);
         self.named
@@ -147,7 +159,8 @@ impl Balancers {
         if is_repeated && self.nameless_checkers.len() < TRACKED_MAX {
             self.nameless_checkers.insert(client, now_ms);
         }
-        if is_repeated || !self.named.keys().any(|(address, _)| *address == client) {
+        let has_named_balancer = self.named.keys().any(|(address, _)| *address == client);
+        if is_repeated || !has_named_balancer {
             self.record_anonymous(now_ms);
         }
     }
@@ -156,20 +169,25 @@ impl Balancers {
     /// before.
     pub(crate) fn record_ready_request(&mut self, client: IpAddr, now_ms: u64) {
         self.ready_clients
-            .retain(|_, (at_ms, _)| is_recent(*at_ms, now_ms));
+            .retain(|_, last| is_recent(last.at_ms, now_ms));
         let is_repeated = self.ready_clients.contains_key(&client);
         if is_repeated || self.ready_clients.len() < TRACKED_MAX {
-            self.ready_clients.insert(client, (now_ms, is_repeated));
+            let request = ReadyRequest {
+                at_ms: now_ms,
+                is_repeated,
+            };
+            self.ready_clients.insert(client, request);
         }
         self.record_anonymous(now_ms);
     }
 
     /// Returns the addresses that keep asking `/ready`. A single request is probably an operator's.
     pub(crate) fn ready_pollers(&self, now_ms: u64) -> BTreeSet<IpAddr> {
-        let clients = self.ready_clients.iter();
-        let pollers =
-            clients.filter(|(_, (at_ms, is_repeated))| *is_repeated && is_recent(*at_ms, now_ms));
-        pollers.map(|(address, _)| address.to_canonical()).collect()
+        self.ready_clients
+            .iter()
+            .filter(|(_, last)| last.is_repeated && is_recent(last.at_ms, now_ms))
+            .map(|(address, _)| address.to_canonical())
+            .collect()
     }
 
     /// Records an anonymous poll, which proves nothing about where its sender routes clients.
@@ -201,37 +219,29 @@ impl Balancers {
 
     /// Returns the addresses of the balancers that use the agent check.
     pub(crate) fn agent_check_addresses(&self, now_ms: u64) -> BTreeSet<IpAddr> {
-        let named = self
-            .known(now_ms)
-            .named
-            .into_iter()
-            .map(|(address, _)| address);
-        let nameless_checkers = self
-            .nameless_checkers
-            .iter()
-            .filter(|(_, at_ms)| is_recent(**at_ms, now_ms));
-        named
-            .chain(nameless_checkers.map(|(address, _)| *address))
-            .map(|it| it.to_canonical())
-            .collect()
+        let mut addresses = BTreeSet::new();
+        for (address, _name) in self.known(now_ms).named {
+            addresses.insert(address.to_canonical());
+        }
+        for (address, &at_ms) in &self.nameless_checkers {
+            if is_recent(at_ms, now_ms) {
+                addresses.insert(address.to_canonical());
+            }
+        }
+        addresses
     }
 
     /// Returns the readiness that every balancer has acknowledged, with the time of the oldest of
     /// their polls. Returns `None` if they disagree, or if some balancer's view may be unknown.
     pub(crate) fn acknowledgement(&self, now_ms: u64) -> Option<Acknowledgement> {
         let is_discovering = now_ms.saturating_sub(self.started_ms) < DISCOVERY_TIME.0;
-        let is_expecting = !self.expected.is_empty() && is_recent(self.started_ms, now_ms);
-        if is_discovering || is_expecting || self.has_anonymous_poll(now_ms) {
+        if is_discovering || self.is_expecting(now_ms) || self.has_anonymous_poll(now_ms) {
             return None;
         }
-        let mut polls = self
-            .named
-            .values()
-            .filter(|poll| is_recent(poll.since_ms, now_ms));
-        let oldest = *polls.clone().min_by_key(|poll| poll.since_ms)?;
-        polls
-            .all(|poll| poll.ready == oldest.ready)
-            .then_some(oldest)
+        let polls = || self.recent_polls(now_ms).map(|(_, poll)| *poll);
+        let oldest = polls().min_by_key(|poll| poll.since_ms)?;
+        let do_all_agree = polls().all(|poll| poll.ready == oldest.ready);
+        do_all_agree.then_some(oldest)
     }
 }
 

@@ -3,4 +3,5 @@
 pub(crate) mod balancers;
 pub(crate) mod checks;
 pub(crate) mod moved_clients;
+mod prometheus;
 pub(crate) mod readiness;

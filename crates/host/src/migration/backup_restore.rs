@@ -25,19 +25,17 @@ pub(super) struct WholeRestore {
 }
 
 impl WholeRestore {
-    /// Adds this restore to the restart in `records`: as planned, or as unfinished if it has begun. A
-    /// restart belongs to a *task*, the request to start one binary (its `target`).
+    /// Adds this restore to the restart in `records`: as planned, or as unfinished if it has begun.
     pub(super) fn add_to(self, records: &mut Records) -> Result<(), WrongState> {
-        let task = records.restart().map(|restart| restart.task().clone());
-        let task = task.filter(|task| task.target == self.binary);
-        // No restart in progress will start this binary, and no file has changed, so the restore can be
-        // dropped. A later rollback looks for the backup on disk.
-        if task.is_none() && !self.has_begun {
-            return Ok(());
-        }
-        // If there is no task at this point, the restore has begun, and it must still be finished. Create
-        // the task that an automatic rollback to this binary would have.
-        let task = task.unwrap_or_else(|| DataTask::recovery(self.binary));
+        let task = match records.restart().map(|restart| restart.task()) {
+            Some(task) if task.target == self.binary => task.clone(),
+            // No restart will start this binary, but the restore must be finished, as in an automatic
+            // rollback.
+            _ if self.has_begun => DataTask::recovery(self.binary),
+            // No file has changed, so the restore can be dropped. A later rollback looks for the backup on
+            // disk.
+            _ => return Ok(()),
+        };
         records.plan_whole_restore(&task, &self.copy, None);
         if self.has_begun {
             // `record_start` marks the planned restore as unfinished, so the host repeats the restore
@@ -54,23 +52,17 @@ impl WholeRestore {
 /// `restores` lists the restores of those attempts. When version 0.2.0 planned to restore the backup, it
 /// left the earlier attempts' entries in the list. The current code would take them as proof that the
 /// backup has been restored, and would delete the backup.
-///
-/// The list is stale if all of these hold:
-///
-/// - The restart restores the backup (`is_unchecked`).
-/// - The restart still names the copy from before the update (`origin.copy`). Later versions clear that
-///   field when they restore a backup, so version 0.2.0 wrote this restart.
-/// - No restore is in progress (`unfinished` is empty). While one is, the current code does not take the
-///   backup for restored.
 pub(super) fn remove_stale_restores(file: &mut Value) -> bool {
     let Some(restart) = file.pointer_mut("/records/restart") else {
         return false;
     };
-    // Index 0 of an empty list is null.
-    let is_stale = restart["is_unchecked"] == true
-        && !restart["origin"]["copy"].is_null()
-        && restart["unfinished"][0].is_null()
-        && !restart["restores"][0].is_null();
+    // Index 0 of an empty or missing list is null.
+    let has_entries = |list: &str| !restart[list][0].is_null();
+    let restores_backup = restart["is_unchecked"] == true;
+    // Later versions clear `origin.copy` when they restore a backup.
+    let has_old_form = restores_backup && !restart["origin"]["copy"].is_null();
+    // While a restore is unfinished, the current code does not take the backup for restored.
+    let is_stale = has_old_form && has_entries("restores") && !has_entries("unfinished");
     if is_stale {
         restart["restores"] = json!([]);
     }

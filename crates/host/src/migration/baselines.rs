@@ -50,7 +50,7 @@ struct Restart {
     baseline: Baseline,
     /// The models whose files this restart, if it is a rollback, restores from a copy.
     restore: Option<BTreeSet<String>>,
-    /// The data files were made ready for the task's *target*, the binary that the restart is to start.
+    /// The data files were made ready for the task's target. If not, a started binary is the last known one.
     files_done: bool,
     /// A binary was started, and its data is not verified yet.
     is_started: bool,
@@ -59,10 +59,15 @@ struct Restart {
 impl Baselines {
     /// Records the baselines and the restart in progress in `state`, and logs the unreported findings.
     pub(super) fn add_to(self, state: &mut State) -> Result<(), WrongState> {
-        let restart = self.restart.as_ref().map(|restart| &restart.baseline);
+        let in_progress = self.restart.as_ref().map(|restart| &restart.baseline);
         // Each baseline overrides the previous one, so they are applied from the oldest to the newest.
         // The baseline of a restart in progress is the newest.
-        for baseline in self.copies.iter().chain(&self.last_known).chain(restart) {
+        for baseline in self
+            .copies
+            .iter()
+            .chain(&self.last_known)
+            .chain(in_progress)
+        {
             state.record_launch(baseline.binary, baseline.launch.clone());
             state.replicates = baseline.replicates;
             let reading = baseline.reading();
@@ -84,10 +89,8 @@ impl Baselines {
 impl Restart {
     /// Records this restart in `records`. `last_binary` is the binary of `Baselines::last_known`.
     fn add_to(self, records: &mut Records, last_binary: Option<Digest>) -> Result<(), WrongState> {
-        // The *origin* is the last verified state of the data, with which the restarted database is
-        // compared. Version 0.1.0 did not shut clients out during a restart, so they may have written since
-        // the count and since any copy. The origin therefore names no copy to restore, and its reading is
-        // paired with `None` in place of the proof that clients were shut out.
+        // Version 0.1.0 did not shut clients out during a restart, so they may have written since the count
+        // and since any copy. The origin therefore has no copy to restore, and its reading has no fence.
         //
         // The reading omits the models that a rollback restores. They return to older data, so a lower
         // count would wrongly look like a loss.
@@ -100,15 +103,20 @@ impl Restart {
             copy: None,
         };
         let accepted = self.task.policy.accept_loss.clone();
-        records.begin_attempt(&self.task, origin, true, accepted);
-        // If the restart has already started a binary, record that its data still needs the check. That
-        // binary is the target if the files were made ready for the target, and otherwise the last known
-        // binary.
-        let started = self.files_done.then_some(self.task.target).or(last_binary);
-        match started.filter(|_| self.is_started) {
-            Some(binary) => records.record_unverified(binary, Vec::new()),
-            None => Ok(()),
+        let is_running = true;
+        records.begin_attempt(&self.task, origin, is_running, accepted);
+
+        let binary = if self.files_done {
+            Some(self.task.target)
+        } else {
+            last_binary
+        };
+        if self.is_started
+            && let Some(binary) = binary
+        {
+            records.record_unverified(binary, Vec::new())?;
         }
+        Ok(())
     }
 }
 

@@ -75,24 +75,38 @@ pub(super) fn encrypt_all(
         files::remove_durably(unfinished)?;
     }
     let [carried_file, stopped_file, replaced_file] = paths.map(|[path, _]| path);
-    // A damaged file stays as it is. The code that later reads it reports the damage.
-    if let Ok(Some(StoredExport::Plain(content))) = json_file::read::<StoredExport>(&carried_file) {
-        json_file::write(&carried_file, &key.encrypt(&content)?)?;
+    encrypt_daemon_export(&carried_file, key)?;
+    encrypt_stop_export(&stopped_file, key)?;
+    encrypt_replaced_secrets(&replaced_file, key)
+}
+
+/// Leaves a damaged file as it is. The code that later reads it reports the damage.
+fn encrypt_daemon_export(path: &Path, key: &ExportKey) -> Result<(), DataError> {
+    if let Ok(Some(StoredExport::Plain(content))) = json_file::read::<StoredExport>(path) {
+        json_file::write(path, &key.encrypt(&content)?)?;
     }
-    // In the stop unit's file, only `carried` holds secrets. `carry` is bookkeeping, and stays plain.
-    if let Ok(Some(stopped)) = json_file::read::<Stopped<StoredExport>>(&stopped_file)
+    Ok(())
+}
+
+/// In the stop unit's file, only `carried` holds secrets. `carry` is bookkeeping, and stays plain.
+fn encrypt_stop_export(path: &Path, key: &ExportKey) -> Result<(), DataError> {
+    if let Ok(Some(stopped)) = json_file::read::<Stopped<StoredExport>>(path)
         && let Some(StoredExport::Plain(content)) = stopped.carried
     {
         let encrypted = Stopped {
             carry: stopped.carry,
             carried: content.encrypt(key)?,
         };
-        json_file::write(&stopped_file, &encrypted)?;
+        json_file::write(path, &encrypted)?;
     }
-    // An operator may have edited the file of replaced secrets, so any content that is not encrypted
-    // counts as plain text. `add_replaced` always writes the file encrypted, even if it adds no value.
-    if json_file::read::<Encrypted>(&replaced_file).is_err() {
-        carried::add_replaced(&replaced_file, key, Vec::new())?;
+    Ok(())
+}
+
+/// An operator may have edited this file, so any content that is not encrypted counts as plain text.
+fn encrypt_replaced_secrets(path: &Path, key: &ExportKey) -> Result<(), DataError> {
+    if json_file::read::<Encrypted>(path).is_err() {
+        // This writes the file encrypted, even if it adds no value.
+        carried::add_replaced(path, key, Vec::new())?;
     }
     Ok(())
 }
