@@ -1,14 +1,11 @@
 //! Converts Aegis's documents for a rollback, in the root helper.
 //!
-//! A new release may store a *model* (one kind of data, such as documents) in files that the previous
-//! binary cannot read. A conversion *exports* that model: it reads the records through the database's
-//! API, and writes them as the plain JSON files of the older format. The export is saved in the
-//! `CopyStore`, beside the copies of the data directory. The rollback then restores the export in place
-//! of the model's directory.
+//! A new release may store a model in files that the previous binary cannot read. A conversion *exports*
+//! that model: it reads the records through the database's API, and writes them as the plain JSON files of
+//! the older format. The export is written to the scratch directory, and then saved beside the copies. The
+//! rollback restores it in place of the model's directory.
 //!
-//! The export is first written to the *scratch* directory, the store's temporary space. `run` performs a
-//! whole conversion from the live database. The module for trials instead converts from a database that
-//! runs on a copy of the data, and calls `export` and `keep` itself.
+//! `run` converts from the live database. A trial calls `export` and `keep` itself.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -37,14 +34,16 @@ pub(crate) async fn run(
     let store = location.store(&data)?;
     // Check that the disk has room for the export. The returned lock makes other nodes on this disk wait if
     // they need the same space, so it must be held until the scratch directory is removed.
-    let _room = reserve_scratch(&data, &store, false, &is_wanted)?;
+    let is_serving = false;
+    let _room = reserve_scratch(&data, &store, is_serving, &is_wanted)?;
     let convert = async {
         let scratch = store.empty_scratch()?;
         let reading = export(conversion, adapter, &data, &scratch).await?;
         if !is_wanted() {
             return Err(DataError::failed("it was cancelled"));
         }
-        keep(conversion, &data, &store).map(|()| reading)
+        keep(conversion, &data, &store)?;
+        Ok(reading)
     };
     let result = convert.await;
     store.remove_scratch()?;
@@ -82,11 +81,11 @@ pub(crate) async fn export(
     for entry in entries {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let is_file = data.inspect(&entry)?.is_some_and(|it| it.is_file());
-        let exported = scratch.inspect(&directory.join(&*name))?;
+        let is_exported = scratch.inspect(&directory.join(&*name))?.is_some();
         let is_collection = name
             .strip_suffix(".json")
             .is_some_and(|it| collections.contains_key(it));
-        if is_file && exported.is_none() && !is_collection {
+        if is_file && !is_exported && !is_collection {
             let source = data.open_file(&entry)?;
             copy_contents(&source, &create(&name)?).map_err(io_context("copy", &entry))?;
         }

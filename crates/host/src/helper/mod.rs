@@ -6,13 +6,10 @@
 //! The daemon writes a job file, and the helper writes the result next to it. The helper never chooses a
 //! job itself.
 //!
-//! The *live* data is the database's own data directory, and the *copies* are saved states of that
-//! directory. A *trial* runs database binaries in a sandbox, on a scratch copy.
-//!
 //! | Job | Module | Effect on live data | Locks the copies |
 //! |---|---|---|---|
 //! | `Files` | `file_jobs`, `other_files` | A restore replaces and removes files. Other jobs read them | If `needs_lock` |
-//! | `Trial` | `trial`, `trial_steps`, `sandbox` | Reads it. The binaries see only a copy | Yes |
+//! | `Trial` | `trial`, `trial_steps`, `trial_process`, `sandbox` | Reads it. The binaries see only a copy | Yes |
 //! | `Convert` | `conversion` | Reads it, and exports into a new copy | Yes |
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
 //! | All others | | None. They inspect the host, or change a service or a binary | No |
@@ -36,6 +33,7 @@ pub(crate) mod other_files;
 pub(crate) mod sandbox;
 pub(crate) mod timing;
 pub(crate) mod trial;
+mod trial_process;
 mod trial_steps;
 
 use std::collections::BTreeMap;
@@ -48,7 +46,6 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::file_jobs::{FileJob, Location};
 use aegis_updates_host_database::Adapter;
 use aegis_updates_host_managers::pm2::App;
 use aegis_updates_host_managers::systemd::{Sight, Systemd};
@@ -58,6 +55,7 @@ use aegis_updates_host_os::{
     Install, JobDocument, Launch, ProcessIdentity, files, json_file, write_job_file,
 };
 
+use self::file_jobs::{FileJob, Location};
 use self::trial::TrialJob;
 use crate::shared_binary::replace::{Part, Replacement};
 
@@ -157,7 +155,8 @@ pub async fn execute(
     install: &Install,
     isolated: bool,
 ) -> Result<()> {
-    let (directory, probe) = (files::parent(path), adapter.probe_arguments());
+    let directory = files::parent(path);
+    let probe = adapter.probe_arguments();
     let still_wanted = || is_wanted(path);
     let result = match job {
         // The next two jobs write no result file. A trial's second process reports through stdout, and the
@@ -205,8 +204,11 @@ pub async fn execute(
             encode(conversion::run(&location, &job, adapter, still_wanted).await)
         }
         Job::Files(location, job) => {
-            let needs_lock = job.needs_lock(&location.path);
-            let _lock = needs_lock.then(|| lock_copies(directory)).transpose()?;
+            let _lock = if job.needs_lock(&location.path) {
+                Some(lock_copies(directory)?)
+            } else {
+                None
+            };
             // A later daemon may have started the database while this job waited for the lock.
             if !still_wanted() {
                 return Ok(());

@@ -1,10 +1,10 @@
-//! Lists the *other files* in Aegis's data directory: those that belong to no data model (a kind of
-//! data, such as `sql`) whose records the daemon can count.
+//! Lists the *other files* in Aegis's data directory: those that belong to no model whose records the
+//! daemon can count.
 //!
 //! A new release may keep data in such a file. After a rollback, the previous binary would ignore that
 //! data, and no record count would show the loss. This module therefore describes each file's content,
-//! and observes which files a binary opens during a trial, a run on a copy of the data. The `node`
-//! crate's data decision judges the result. All functions block.
+//! and observes which files a binary opens during a trial. The data decision judges the result.
+//! All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -34,6 +34,15 @@ const COLD_TIER: &str = "timeseries/cold";
 /// too long.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
+/// How a listing treats symbolic links.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Links {
+    Follow,
+    /// Required for a saved copy: root reads it, and a link could lead to a file that the database's user
+    /// may not read.
+    Skip,
+}
+
 /// Decides which paths of the data directory are other files.
 pub(crate) struct Scope {
     /// The files and directories that a model *claims*, because its records are stored in them.
@@ -45,8 +54,11 @@ impl Scope {
     /// may not know which files hold another database's data, and its storage engine may rewrite them at
     /// any time.
     pub(crate) fn of(adapter: &Adapter) -> Option<Self> {
+        if !adapter.surveys_files() {
+            return None;
+        }
         let claimed = adapter.model_files().into_values().flatten().collect();
-        adapter.surveys_files().then_some(Self { claimed })
+        Some(Self { claimed })
     }
 
     /// Whether `path`, which is relative to the data directory, is an other file or a directory of
@@ -54,14 +66,14 @@ impl Scope {
     pub(crate) fn contains(&self, path: &Path) -> bool {
         // A claim covers everything below its path, except that a claim on `timeseries` does not cover
         // the subdirectory `COLD_TIER`.
-        let is_claimed = |claim: &String| {
-            path.starts_with(claim)
-                && (claim.starts_with(COLD_TIER) || !path.starts_with(COLD_TIER))
-        };
+        let is_cold = path.starts_with(COLD_TIER);
+        let covers =
+            |claim: &String| path.starts_with(claim) && (!is_cold || claim.starts_with(COLD_TIER));
+        let is_claimed = self.claimed.iter().any(covers);
+        let is_ignored = IGNORED_ENTRIES.iter().any(|it| path.starts_with(it));
         let name = path.to_string_lossy();
-        !(self.claimed.iter().any(is_claimed)
-            || IGNORED_ENTRIES.iter().any(|it| path.starts_with(it))
-            || TEMPORARY_SUFFIXES.iter().any(|it| name.ends_with(it)))
+        let is_temporary = TEMPORARY_SUFFIXES.iter().any(|it| name.ends_with(it));
+        !is_claimed && !is_ignored && !is_temporary
     }
 
     /// Whether `directory` certainly has no other file, judging by its top-level entries and by whether
@@ -74,10 +86,8 @@ impl Scope {
             && matches!(directory.join(COLD_TIER).try_exists(), Ok(false))
     }
 
-    /// Lists and describes the other files of a data directory. For a stored copy, `follows_links` must
-    /// be false: root reads the copy, and a link could lead to a file that the database's user may not
-    /// read.
-    pub(crate) fn list(&self, data: &DataDir, follows_links: bool) -> Result<OtherFiles, Error> {
+    /// Lists and describes the other files of a data directory.
+    pub(crate) fn list(&self, data: &DataDir, links: Links) -> Result<OtherFiles, Error> {
         let mut files = OtherFiles::new();
         let mut pending = Vec::from_iter(data.list(Path::new(""))?);
         while let Some(path) = pending.pop() {
@@ -85,7 +95,7 @@ impl Scope {
             if !self.contains(&path) && !leads_to_cold_tier {
                 continue;
             }
-            if !follows_links && data.run("read", &path, |it| Ok(it.is_symlink()))? {
+            if links == Links::Skip && data.run("read", &path, |it| Ok(it.is_symlink()))? {
                 continue;
             }
             let mut visit = || -> Result<(), Error> {
@@ -116,7 +126,7 @@ impl Scope {
 /// root owns it although the database runs as another user, so no release can have created it.
 fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<OtherFile, Error> {
     Ok(OtherFile {
-        content: measure(data.open_file(path)?, metadata).map_err(io_context("read", path))?,
+        content: summarize(data.open_file(path)?, metadata).map_err(io_context("read", path))?,
         is_common: data.is_foreign(metadata) || COMMON_FILES.iter().any(|it| path == Path::new(it)),
         was_opened: None,
     })
@@ -125,7 +135,7 @@ fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<Othe
 /// Summarizes a file's content, so that two listings can be compared. A large file is identified only by
 /// its first byte, its size and its modification time. Copying preserves all three, so an unchanged file
 /// still matches its copy.
-fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
+fn summarize(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
     let is_large = metadata.len() > READ_BYTES_MAX;
     let mut bytes = Vec::new();
     file.take(if is_large { 1 } else { READ_BYTES_MAX })
@@ -141,6 +151,7 @@ fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
         _ => Content::of(&bytes),
     })
 }
+
 /// Observes which files a process *touches*: opens, deletes, moves or replaces.
 pub(super) struct Watch {
     inotify: OwnedFd,
@@ -172,7 +183,8 @@ impl Watch {
 
     /// Returns the files that no process has touched, or `None` if events were dropped.
     pub(crate) fn untouched(mut self) -> Option<BTreeSet<String>> {
-        let (mut buffer, mut touched) = ([MaybeUninit::uninit(); 4096], BTreeSet::new());
+        let mut touched = BTreeSet::new();
+        let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         loop {
             match events.next() {
@@ -197,7 +209,7 @@ pub(super) fn list_after_stop(
 ) -> Result<OtherFiles, Error> {
     // Collect the events first, because the listing itself opens every file.
     let untouched = watch.and_then(Watch::untouched);
-    let mut files = scope.list(data, true)?;
+    let mut files = scope.list(data, Links::Follow)?;
     for (name, file) in &mut files {
         file.was_opened = untouched.as_ref().map(|it| !it.contains(name));
     }
@@ -228,7 +240,7 @@ mod tests {
         write("oplog/1.log replaced");
 
         let data = DataDir::open(root, None).unwrap();
-        let watch = Watch::start(&data, &scope.list(&data, true).unwrap());
+        let watch = Watch::start(&data, &scope.list(&data, Links::Follow).unwrap());
         fs::read(root.join("oplog/1.log")).unwrap();
         fs::rename(root.join("replaced.tmp"), root.join("replaced")).unwrap();
         write("created");
@@ -249,12 +261,9 @@ mod tests {
         );
 
         std::os::unix::fs::symlink("created", root.join("link")).unwrap();
-        for follows_links in [true, false] {
+        for (links, follows_links) in [(Links::Follow, true), (Links::Skip, false)] {
             assert_eq!(
-                scope
-                    .list(&data, follows_links)
-                    .unwrap()
-                    .contains_key("link"),
+                scope.list(&data, links).unwrap().contains_key("link"),
                 follows_links
             );
         }

@@ -1,9 +1,8 @@
-//! Runs a *trial*, which shows what database binaries would do to the data, without touching it. Each
-//! *step* starts one binary on the same scratch copy, and counts the records that the binary finds.
+//! Runs a trial, which shows what database binaries would do to the data, without touching it. Each *step*
+//! starts one binary on the same scratch copy, and counts the records that the binary finds.
 //!
-//! This file is the outer half, in the root helper. It makes the scratch copy, runs this program again in
-//! private namespaces (`sandbox`), and removes that copy. `trial_steps` is the half that runs inside. The
-//! scratch copy is made in the *store*, the directory that also holds the copies saved for rollbacks.
+//! This file is the outer half, in the root helper. It makes the scratch copy beside the saved copies, runs
+//! this program again in private namespaces, and removes that copy. `trial_steps` is the half that runs inside.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,7 +12,7 @@ use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use aegis_updates_host_database::aegis::KnownItems;
-use aegis_updates_host_database::{Adapter, reserve_scratch};
+use aegis_updates_host_database::{Adapter, CopyStore, DataDir, reserve_scratch};
 use aegis_updates_host_os::{Launch, describe_failure, unix_ms};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::OTHER_FILES;
@@ -101,18 +100,7 @@ pub(crate) async fn run(
     // Check that the scratch copy fits on the disk. `_room` is a lock that is held until the copy is
     // removed.
     let _room = reserve_scratch(&data, &store, trial.is_background, &is_wanted)?;
-    // Refuse to run if a second database would not fit in memory. If the live database's memory use is
-    // unknown, the size of its files is the estimate.
-    let needed_bytes = match trial.memory_bytes {
-        Some(bytes) => bytes,
-        None => data.disk_usage()?,
-    };
-    if let Some(free_bytes) = sandbox::available_memory().filter(|free| *free < needed_bytes) {
-        return Err(DataError::NoMemory {
-            needed_bytes,
-            free_bytes,
-        });
-    }
+    check_memory(trial, &data)?;
     let copy = match &trial.files {
         Files::Live => None,
         Files::Copy(id) if store.files_of(id).is_err_and(|it| it.is_not_found()) => {
@@ -124,45 +112,24 @@ pub(crate) async fn run(
     let copy_began = Instant::now();
     let copied = store.fill_scratch(&data, copy)?;
     let copy_time = copy_began.elapsed();
-    let cancelled = async {
-        while is_wanted() {
-            sleep(CANCEL_POLL_INTERVAL).await;
-        }
-    };
-    let outcome = tokio::select! {
-        outcome = enter_namespaces() => outcome,
-        () = cancelled => Err(DataError::failed("it was cancelled")),
-    };
-    // A successful export is saved before the scratch copy that holds it is removed.
-    let outcome = match (outcome, &trial.conversion) {
-        (Ok(outcome), Some(job)) if outcome.steps.iter().all(Result::is_ok) => {
-            conversion::keep(job, &data, &store).map(|()| outcome)
-        }
-        (outcome, _) => outcome,
-    };
-    // A killed binary can still be writing for a moment, so a failed removal is tried once more.
-    if store.remove_scratch().is_err() {
-        sleep(Duration::from_secs(1)).await;
-        store.remove_scratch()?;
-    }
-    // The live database may have written while its files were copied. A file whose copy may be incomplete
-    // is *torn*, and a binary that cannot read it is not at fault. Besides the files in `copied.torn`, a
-    // file is torn if it was copied empty and has been written since, because the database had then
-    // truncated it in order to rewrite it.
-    //
-    // The outcome lists the model of each torn file. Files that belong to no model (`OTHER_FILES`) are left
-    // out.
-    let was_rewritten = |path: &&PathBuf| {
-        let now = data.inspect(path).ok().flatten();
-        now.is_some_and(|now| now.len() > 0 || now.modified().is_ok_and(|at| at > copied_at))
-    };
-    let model_files = adapter.model_files();
-    let truncated = copied.empty.iter().filter(was_rewritten);
-    let torn = truncated.chain(&copied.torn);
-    let torn = torn.map(|path| model_of(&model_files, path));
-    let torn = torn.filter(|model| *model != OTHER_FILES);
+
+    let outcome = run_on_scratch(trial, &data, &store, &is_wanted).await;
+    remove_scratch(&store).await?;
     let mut outcome = outcome?;
-    outcome.torn = torn.map(str::to_owned).collect();
+
+    let model_files = adapter.model_files();
+    // A file whose copy may be incomplete is *torn*, and a binary that cannot read it is not at fault. The
+    // database truncates a file to rewrite it, so a file that was copied empty may be torn too.
+    let truncated = copied
+        .empty
+        .iter()
+        .filter(|path| is_rewritten(&data, path, copied_at));
+    outcome.torn = truncated
+        .chain(&copied.torn)
+        .map(|path| model_of(&model_files, path))
+        .filter(|model| *model != OTHER_FILES)
+        .map(str::to_owned)
+        .collect();
     // A real restart also copies the data directory, which the steps have not timed. Estimate that time.
     if let Some(times) = &mut outcome.times {
         times.copy = match (store.root(), data.disk_usage()) {
@@ -171,6 +138,63 @@ pub(crate) async fn run(
         };
     }
     Ok(outcome)
+}
+
+/// Fails if a second database would not fit in memory. If the live database's memory use is unknown, the
+/// size of its files is the estimate.
+fn check_memory(trial: &TrialJob, data: &DataDir) -> Result<(), DataError> {
+    let needed_bytes = match trial.memory_bytes {
+        Some(bytes) => bytes,
+        None => data.disk_usage()?,
+    };
+    match sandbox::available_memory() {
+        Some(free_bytes) if free_bytes < needed_bytes => Err(DataError::NoMemory {
+            needed_bytes,
+            free_bytes,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Runs the steps unless the trial is cancelled, and moves a successful export out of the scratch copy.
+async fn run_on_scratch(
+    trial: &TrialJob,
+    data: &DataDir,
+    store: &CopyStore,
+    is_wanted: impl Fn() -> bool,
+) -> Result<TrialOutcome, DataError> {
+    let cancelled = async {
+        while is_wanted() {
+            sleep(CANCEL_POLL_INTERVAL).await;
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = enter_namespaces() => outcome?,
+        () = cancelled => return Err(DataError::failed("it was cancelled")),
+    };
+    if let Some(job) = &trial.conversion
+        && outcome.steps.iter().all(Result::is_ok)
+    {
+        conversion::keep(job, data, store)?;
+    }
+    Ok(outcome)
+}
+
+/// Removes the scratch copy. A killed binary can still be writing for a moment, so this tries twice.
+async fn remove_scratch(store: &CopyStore) -> Result<(), DataError> {
+    if store.remove_scratch().is_err() {
+        sleep(Duration::from_secs(1)).await;
+        store.remove_scratch()?;
+    }
+    Ok(())
+}
+
+/// Whether a live file that was empty at `copied_at` has been written since.
+fn is_rewritten(data: &DataDir, path: &Path, copied_at: SystemTime) -> bool {
+    let Ok(Some(live)) = data.inspect(path) else {
+        return false;
+    };
+    live.len() > 0 || live.modified().is_ok_and(|at| at > copied_at)
 }
 
 /// Runs this program again in the namespaces, where it calls `trial_steps::run_isolated`, and

@@ -1,6 +1,5 @@
-//! The supervisor's handle on the database process. The *supervisor* starts the database and restarts it
-//! after a crash, if neither systemd nor PM2 does. It has either *spawned* the database process, or found
-//! it running and *adopted* it.
+//! The supervisor's handle on the database process. It has either *spawned* that process, or found it
+//! running and *adopted* it.
 //!
 //! After an upgrade of aegis-updates, the supervisor *re-executes* itself: it replaces its program with
 //! `exec`, keeps its PID, and then adopts the database that it had spawned.
@@ -78,9 +77,16 @@ impl DatabaseProcess {
         // The database's user cannot reach a private binary by its path. The supervisor therefore opens the
         // file itself, and runs it through the file descriptor.
         let is_other_user = launch.owner.as_ref().is_some_and(|it| it.user != 0);
-        let path = (is_private && is_other_user).then(|| program.to_owned());
-        let opened = run_blocking(move || path.map(|it| open_for_all(&it)).transpose());
-        let opened = opened.await.map_err(error_context("open"))?;
+        let needs_descriptor = is_private && is_other_user;
+        let path = program.to_owned();
+        let open = move || {
+            if needs_descriptor {
+                open_for_all(&path).map(Some)
+            } else {
+                Ok(None)
+            }
+        };
+        let opened = run_blocking(open).await.map_err(error_context("open"))?;
         let mut command = match &opened {
             Some(file) => Command::new(format!("/proc/self/fd/{}", file.as_raw_fd())),
             None => Command::new(program),

@@ -63,9 +63,9 @@ impl RoleRecorder {
         let record = role.is_leader.then_some(LeaderRecord { peers });
         let current = Some((process, record.clone()));
         let mut written = self.written.lock().await;
-        // Skip an unchanged role. Also skip a replica that has not caught up: if it was the primary before,
-        // its file stays until it has copied the new primary's data.
-        if *written == current || (!role.is_leader && role.caught_up.is_err()) {
+        // A former primary's file stays until the database has copied the new primary's data.
+        let is_lagging_replica = !role.is_leader && role.caught_up.is_err();
+        if *written == current || is_lagging_replica {
             return;
         }
         let path = self.path.clone();
@@ -114,16 +114,16 @@ impl LeaderGuard {
     /// start, and otherwise a message that tells the operator why it may not, and what to do.
     pub(crate) async fn check(&mut self) -> Option<String> {
         let remove = format!("`rm {}`", shell_quote(&self.path.to_string_lossy()));
-        let way_out = self
-            .way_out(&remove)
-            .await
-            .unwrap_or_else(|why| Some(format!("The replicas cannot be checked: {why:#}")));
-        self.is_held = way_out.is_some();
+        let advice = match self.advice_if_held(&remove).await {
+            Ok(advice) => advice,
+            Err(why) => Some(format!("The replicas cannot be checked: {why:#}")),
+        };
+        self.is_held = advice.is_some();
+        let advice = advice?;
         Some(format!(
             "the start is held because the database was the primary, and its replicas would replace their data \
-             with what it last saved. {}. To start it as the primary and lose any unsaved writes, run only \
-             {remove} on its host",
-            way_out?
+             with what it last saved. {advice}. To start it as the primary and lose any unsaved writes, run only \
+             {remove} on its host"
         ))
     }
 
@@ -131,8 +131,9 @@ impl LeaderGuard {
     /// operator can keep the replicas' data. `remove` is the shell command that ends the hold. Fails if the
     /// file or the configuration cannot be read, or if a hold is needed and no peer is known to have data.
     /// `check` then holds the start too.
-    async fn way_out(&self, remove: &str) -> anyhow::Result<Option<String>> {
-        let (path, load_adapter) = (self.path.clone(), self.load_adapter.clone());
+    async fn advice_if_held(&self, remove: &str) -> anyhow::Result<Option<String>> {
+        let path = self.path.clone();
+        let load_adapter = self.load_adapter.clone();
         let record = run_blocking(move || json_file::read(&path)).await;
         let Some(LeaderRecord { peers }) = record.map_err(anyhow::Error::msg)? else {
             return Ok(None);

@@ -98,26 +98,27 @@ pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
 /// Returns the file to which the database process `pid` currently writes its log. That is `path`, unless
 /// logrotate has renamed the file: the database cannot reopen its standard output, so it keeps writing to
 /// the renamed file. Fails if that file was deleted. Blocking.
-///
-/// The database could point its output at any file to make the daemon read it. A renamed file is
-/// therefore accepted only if it is beside `path`, and its name starts with the log's name.
 pub(crate) fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
-    let rotated = || {
-        let open = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
-        let is_beside = open.parent()? == path.parent()?.canonicalize().ok()?;
-        let is_log = open
-            .file_name()?
-            .to_str()?
-            .starts_with(path.file_name()?.to_str()?);
-        (is_beside && is_log).then_some(open)
+    let Some(open) = open_log_of(path, pid) else {
+        return Ok(path.to_owned());
     };
-    match rotated() {
-        Some(open) if open.to_string_lossy().ends_with(" (deleted)") => Err(io::Error::other(
+    if open.to_string_lossy().ends_with(" (deleted)") {
+        return Err(io::Error::other(
             "the database writes to a log file that was deleted; use `copytruncate` in its \
              logrotate rule, and run `aegis-updates restart` to reopen the log",
-        )),
-        open => Ok(open.unwrap_or_else(|| path.to_owned())),
+        ));
     }
+    Ok(open)
+}
+
+/// Returns the standard output of `pid`, if it is beside `path` and its name starts with the log's name. Any
+/// other file is ignored, because the database could point its output at it to make the daemon read it.
+fn open_log_of(path: &Path, pid: u32) -> Option<PathBuf> {
+    let open = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
+    let is_beside = open.parent()? == path.parent()?.canonicalize().ok()?;
+    let log_name = path.file_name()?.to_str()?;
+    let is_log = open.file_name()?.to_str()?.starts_with(log_name);
+    (is_beside && is_log).then_some(open)
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {

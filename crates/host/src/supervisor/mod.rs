@@ -10,9 +10,11 @@
 //! and `event_loop` handles them. `state` is persisted so that a new supervisor can adopt a
 //! database that is still running.
 
+mod allowlist;
 mod backoff;
 mod child;
 mod data_guard;
+mod discovery;
 mod event_loop;
 mod leader_guard;
 pub(crate) mod log;
@@ -31,21 +33,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-pub use settings::SupervisorSettings;
-use tokio::signal::unix::{SignalKind, signal};
+use aegis_updates_host_os::files::{self, io_context};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
+pub use self::allowlist::write_allowlist;
 pub use self::event_loop::SettingsLoader;
 pub use self::leader_guard::AdapterLoader;
 pub(crate) use self::leader_guard::{LeaderGuard, RoleRecorder};
 pub use self::manager::BuiltinManager;
 #[cfg(feature = "testing")]
 pub use self::protocol::DesiredState;
-pub(crate) use self::protocol::Request;
-pub(crate) use self::protocol::{ConfigComparison, Outcome};
+pub(crate) use self::protocol::{ConfigComparison, Outcome, Request};
 pub use self::protocol::{Reply, Status};
-pub use self::state::write_allowlist;
-use aegis_updates_host_os::files;
-use aegis_updates_host_os::files::io_context;
+pub use self::settings::SupervisorSettings;
 
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -76,13 +76,6 @@ pub async fn run(
     // Start a new session, so that signals to the parent's process group do not reach the supervisor. The
     // call fails if this process already leads its own group, which serves the same purpose.
     let _ = rustix::process::setsid();
-    let install_handler = |kind| {
-        signal(kind).map_err(|error| {
-            Error::Io(io_context("install signal handlers in", Path::new("/"))(
-                error,
-            ))
-        })
-    };
     // Installing a handler keeps SIGHUP from terminating the process. The stream is never read.
     let _hangup = install_handler(SignalKind::hangup())?;
     let mut terminate = install_handler(SignalKind::terminate())?;
@@ -93,7 +86,8 @@ pub async fn run(
             _ = interrupt.recv() => {}
         }
     };
-    let (directory, foreground) = (settings.data_dir.clone(), settings.foreground);
+    let directory = settings.data_dir.clone();
+    let foreground = settings.foreground;
     let lock = lock(&directory)?;
     let (commands, inbox) = tokio::sync::mpsc::channel(16);
     let server = tokio::spawn(socket::serve(settings.data_dir.clone(), commands));
@@ -127,6 +121,12 @@ pub async fn run(
     tracing::info!(database_runs_on = !foreground, "supervisor exiting");
     server.abort();
     Ok(())
+}
+
+fn install_handler(kind: SignalKind) -> Result<Signal, Error> {
+    signal(kind)
+        .map_err(io_context("install signal handlers in", Path::new("/")))
+        .map_err(Error::Io)
 }
 
 /// Completes when the locked directory has been removed or replaced. A replacement could get its

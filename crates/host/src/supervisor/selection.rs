@@ -15,8 +15,9 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::automatic_start::{Choice, choose};
 use anyhow::{anyhow, bail};
 
+use super::allowlist::read_allowlist;
+use super::data_guard;
 use super::settings::SupervisorSettings;
-use super::{data_guard, state};
 
 const ACCEPT_ADVICE: &str =
     "If the installed binary is not older, accept it with `aegis-updates node accept NODE`";
@@ -44,7 +45,7 @@ pub(super) fn select(
     if let Some(why) = data_guard::missing_data(settings) {
         bail!(why);
     }
-    let allowed = state::allowed(&settings.data_dir).map_err(|error| {
+    let allowed = read_allowlist(&settings.data_dir).map_err(|error| {
         anyhow!(
             "{error}: {}; start the daemon to recreate the file",
             error.source
@@ -53,22 +54,21 @@ pub(super) fn select(
     let path = settings.install_path.clone();
     let hashed = digests.hash_path(&path);
     let installed = hashed.as_ref().ok().copied();
-    let choice = match allowed {
+    let is_expected = installed.is_some() && installed == expected;
+    let choice = if is_expected {
         // The daemon has asked for this binary, so it may run even if the allowlist lacks it.
-        _ if installed.is_some() && installed == expected => Choice::Installed,
-        // The daemon asked for another binary than the installed one. `Wait` means that nothing starts.
-        _ if is_requested => Choice::Wait,
-        // There is no allowlist until a daemon has seen a healthy database. Until then, the installed binary
-        // runs unchecked.
-        None => Choice::Installed,
-        Some(allowed) => choose(
-            installed,
-            // The daemon sets the start lock while it copies or restores the data. `choose` then picks no
-            // saved binary, which could start on partly restored files.
-            start_lock::is_locked(&settings.install()),
-            &allowed,
-            last_started,
-        ),
+        Choice::Installed
+    } else if is_requested {
+        // The daemon has asked for another binary, so nothing starts.
+        Choice::Wait
+    } else if let Some(allowed) = allowed {
+        // The daemon sets the start lock while it copies or restores the data. `choose` then picks no saved
+        // binary, which could start on partly restored files.
+        let is_locked = start_lock::is_locked(&settings.install());
+        choose(installed, is_locked, &allowed, last_started)
+    } else {
+        // There is no allowlist until a daemon has seen a healthy database.
+        Choice::Installed
     };
     // Return the installed binary if it was chosen. Otherwise explain why it cannot run.
     let why = match hashed {
@@ -88,7 +88,17 @@ pub(super) fn select(
     let Choice::Saved(digest) = choice else {
         bail!("{why}; install the correct binary. {ACCEPT_ADVICE}");
     };
-    // Fall back to the saved binary, if one of its stored files still has the right digest.
+    fall_back(settings, digests, digest, &why)
+}
+
+/// Returns the saved binary with this digest, if one of its stored files is intact. `why` explains why the
+/// installed binary cannot run.
+fn fall_back(
+    settings: &SupervisorSettings,
+    digests: &DigestCache,
+    digest: Digest,
+    why: &str,
+) -> anyhow::Result<AllowedBinary> {
     let name = digest.short();
     let is_intact = |path: &PathBuf| digests.hash_path(path).ok() == Some(digest);
     let Some(path) = settings.stored_paths(&digest).into_iter().find(is_intact) else {

@@ -1,7 +1,5 @@
 //! The server and client for the supervisor's control socket, which carries one JSON message per line.
-//! The *supervisor* is the built-in process manager, a separate process that starts and stops the
-//! database. The daemon is the client, and the server passes each request to the supervisor's event
-//! loop.
+//! The daemon is the client, and the server passes each request to the supervisor's event loop.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -22,7 +20,7 @@ const LINE_MAX: u64 = 64 * 1024;
 ///
 /// The interval must be short. If the file is missing, the daemon assumes that no supervisor runs, spawns
 /// another, and waits a limited time for the socket. The new supervisor exits at once, because the running
-/// one holds the lock file. Only the running one can therefore recreate the socket in time.
+/// one holds the lock. Only the running one can therefore recreate the socket in time.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request and the channel for its reply.

@@ -1,25 +1,22 @@
-//! Reads and writes the files from which a new supervisor resumes. The *supervisor* is the process that
-//! starts the database and restarts it after a crash, if no other process manager does.
+//! The state from which a new supervisor resumes, in the file `database.json`.
 //!
-//! - `database.json` holds the database's process, whether it should be running, and the *launch* of each
-//!   recent binary: the settings, such as arguments and variables, that it was started with. The
-//!   supervisor writes this file.
-//! - `allowed.json` is the allowlist of binaries that the supervisor may start automatically. The daemon
-//!   writes this file.
+//! It holds the database's process, whether it should be running, and the *launch* of each recent binary: the
+//! settings, such as arguments and variables, that it was started with. The launches are kept because the
+//! rollback of a plan must start the old binary with the settings from before that plan.
 //!
-//! The launches are kept because the rollback of a plan must start the old binary with the settings from
-//! before that plan. A database is *adopted* if the supervisor found it running, and did not start it.
+//! A database is *adopted* if the supervisor found it running, and did not start it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_os::files::{Error, io_context};
 use aegis_updates_host_os::json_file::{read, write};
-use aegis_updates_host_os::{KnownDigest, Launch, ProcessIdentity, json_file, proc};
+use aegis_updates_host_os::{KnownDigest, Launch, ProcessIdentity, json_file};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
 use serde::{Deserialize, Serialize};
 
+use super::discovery::find_unrecorded_database;
 use super::protocol::DesiredState;
 use super::settings::SupervisorSettings;
 
@@ -64,6 +61,18 @@ struct LaunchRecord {
     /// rollback of the plan restores them.
     #[serde(default)]
     replaced: Option<(PlanId, Launch)>,
+}
+
+impl LaunchRecord {
+    /// Returns the value of `replaced` after this binary's next start, which `plan` has requested.
+    fn replaced_after(&self, plan: Option<PlanId>) -> Option<(PlanId, Launch)> {
+        let last_plan = self.replaced.as_ref().map(|(plan, _)| *plan);
+        match plan {
+            Some(plan) if last_plan != Some(plan) => Some((plan, self.launch.clone())),
+            // Without a plan, or if the same plan retries, keep the settings from before its first attempt.
+            _ => self.replaced.clone(),
+        }
+    }
 }
 
 impl SupervisorState {
@@ -121,9 +130,10 @@ impl SupervisorState {
     /// settings from before that plan, if the plan has restarted this binary.
     pub(crate) fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
         let record = self.find_record(digest)?;
-        let replaced = record.replaced.as_ref();
-        let replaced = replaced.filter(|(replacing_plan, _)| Some(*replacing_plan) == plan);
-        Some(replaced.map_or(&record.launch, |(_, launch)| launch))
+        match &record.replaced {
+            Some((replaced_by, earlier)) if plan == Some(*replaced_by) => Some(earlier),
+            _ => Some(&record.launch),
+        }
     }
 
     /// Returns this binary's record, or else that of the adopted database. An adopted database is recorded
@@ -152,14 +162,7 @@ impl SupervisorState {
         plan: Option<PlanId>,
     ) {
         let previous = digest.and_then(|digest| self.find_record(&digest));
-        let replaced = previous.and_then(|previous| match (plan, &previous.replaced) {
-            (None, replaced) => replaced.clone(),
-            // The same plan is retrying, so keep the settings from before its first attempt.
-            (Some(plan), Some((replacing_plan, _))) if *replacing_plan == plan => {
-                previous.replaced.clone()
-            }
-            (Some(plan), _) => Some((plan, previous.launch.clone())),
-        });
+        let replaced = previous.and_then(|previous| previous.replaced_after(plan));
         self.last_binary = digest;
         self.launches.retain(|record| record.digest != digest);
         self.launches.push(LaunchRecord {
@@ -179,66 +182,6 @@ impl SupervisorState {
     pub(crate) fn write(&self, path: &Path) -> Result<(), Error> {
         write(path, self)
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Allowlist {
-    digests: Vec<Digest>,
-}
-
-/// Writes the allowlist: the binaries that the supervisor may start without a request from the
-/// daemon, in order of preference. Blocking.
-pub fn write_allowlist(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
-    let allowed = Allowlist {
-        digests: digests.to_vec(),
-    };
-    write(&allowlist_path(data_dir), &allowed)
-}
-
-/// Reads the allowlist. Returns `None` if no daemon has written one, in which case any installed
-/// binary may run. Blocking.
-pub(crate) fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
-    let allowed: Option<Allowlist> = read(&allowlist_path(data_dir))?;
-    Ok(allowed.map(|allowed| allowed.digests))
-}
-
-/// Finds a running database that the state file does not list.
-///
-/// The process must run the installed binary, a previous binary that is kept for a rollback (in `backups`),
-/// or a downloaded one (in `artifacts`). It must also have the configured arguments or listen on the
-/// configured port. One of those two is enough, because the configuration may have changed since the
-/// process started.
-fn find_unrecorded_database(settings: &SupervisorSettings) -> io::Result<Option<ProcessIdentity>> {
-    let installed = settings.install().executable_paths();
-    let stores = [&settings.backups, &settings.artifacts];
-    let runs_database_binary = |pid: &u32| {
-        let path = proc::executable_path(*pid);
-        path.is_some_and(|path| {
-            installed.contains(&path) || stores.iter().any(|it| path.parent() == Some(it))
-        })
-    };
-    let running: Vec<u32> = proc::processes()?
-        .into_iter()
-        .filter(runs_database_binary)
-        .collect();
-    let same_arguments = |pid: &&u32| {
-        let argv = proc::command_line(**pid);
-        argv.is_some_and(|argv| argv.get(1..) == Some(settings.arguments.as_slice()))
-    };
-    let listener_pid = |port| proc::listening(port).ok()?.pid;
-    let database_pid = match running.iter().find(same_arguments) {
-        Some(pid) => Some(*pid),
-        None if running.is_empty() => None,
-        None => settings
-            .port
-            .and_then(listener_pid)
-            .filter(|pid| running.contains(pid)),
-    };
-    Ok(database_pid.and_then(ProcessIdentity::from_pid))
-}
-
-fn allowlist_path(data_dir: &Path) -> PathBuf {
-    data_dir.join("allowed.json")
 }
 
 fn boot_id() -> Result<String, Error> {
@@ -309,16 +252,5 @@ mod tests {
         state.record_launch(Some(digest), launch("newer"), Some(PlanId(8)));
         assert_eq!(launch_for(&state, Some(PlanId(8))), Some(launch("new")));
         assert_eq!(launch_for(&state, plan), Some(launch("newer")));
-    }
-
-    #[test]
-    fn allowlist_may_be_missing_but_not_corrupt() {
-        let directory = tempfile::tempdir().unwrap();
-        assert_eq!(allowed(directory.path()).unwrap(), None);
-        let digest = Digest::of(b"release");
-        write_allowlist(directory.path(), &[digest]).unwrap();
-        assert_eq!(allowed(directory.path()).unwrap(), Some(vec![digest]));
-        std::fs::write(allowlist_path(directory.path()), b"{").unwrap();
-        assert!(allowed(directory.path()).is_err());
     }
 }

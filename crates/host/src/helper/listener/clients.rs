@@ -1,8 +1,7 @@
 //! Closes the connections that clients opened before a restart, after letting their requests
 //! finish.
 //!
-//! The *listener* is the helper process that keeps clients out of the database during a restart. It uses
-//! this module once its firewall rules refuse new connections. The rules cannot close an open connection:
+//! The listener's firewall rules already refuse new connections, but they cannot close an open one:
 //! a reset that they send reaches only the client, so Aegis would wait for the rest of the request and
 //! never exit. This module therefore resets the database's end of each connection.
 //!
@@ -14,6 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aegis_updates_host_database::fence_source;
@@ -67,7 +67,6 @@ impl<'a> Clients<'a> {
     /// refuses to reset a connection on which a request may be running.
     pub(crate) async fn disconnect(&mut self, grace: Duration) -> io::Result<()> {
         let began = Instant::now();
-        // The traffic of each connection when this loop first saw it.
         let mut first_seen = BTreeMap::new();
         loop {
             // During the first `QUIET_MS`, this loop is cautious: it waits for connections that are still
@@ -78,38 +77,11 @@ impl<'a> Clients<'a> {
             let pause_ms = if is_early { PAUSE_MS } else { 0 };
             let mut is_waiting = is_early && !self.connections(StateFlags::SYN_RECV)?.is_empty();
             for socket in self.connections(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT)? {
-                let is_balancer = self.settings.balancers.contains(&socket.remote().ip());
-                // If the statistics do not show whether a request or a response came last, assume that a
-                // request is running as long as the database uses the CPU.
-                let is_busy = !is_balancer
-                    && socket.traffic().is_some_and(Traffic::is_ambiguous)
-                    && self.is_server_busy(&socket);
-                // `is_server_busy` takes time, so read the statistics again before deciding on the reset.
-                let socket = socket.refreshed();
-                let traffic = socket.traffic();
-                let first = *first_seen.entry(socket.remote()).or_insert(traffic);
-                let quiet_ms = match is_balancer {
-                    true => BALANCER_QUIET_MS,
-                    false => QUIET_MS,
-                };
-                let has_finished = first.zip(traffic).is_some_and(|(first, now)| {
-                    !now.is_in_request(is_busy)
-                        && (is_quiet(now, quiet_ms) || has_just_responded(first, now, pause_ms))
-                });
-                if !has_finished && began.elapsed() < grace {
+                let (socket, has_finished) = self.inspect(socket, &mut first_seen, pause_ms);
+                if has_finished || began.elapsed() >= grace {
+                    self.reset(&socket)?;
+                } else {
                     is_waiting = true;
-                    continue;
-                }
-                self.has_cut_request |= awaits_response(traffic);
-                match socket.reset() {
-                    Ok(()) => self.inodes.push(socket.inode()),
-                    Err(error) if awaits_response(traffic) => {
-                        self.inodes.push(socket.inode());
-                        return Err(error);
-                    }
-                    // A failure to reset an idle connection is harmless, because the database closes such a
-                    // connection when it stops.
-                    Err(_) => {}
                 }
             }
             if !is_waiting {
@@ -119,6 +91,50 @@ impl<'a> Clients<'a> {
         }
     }
 
+    /// Returns the socket with fresh statistics, and whether its request has finished. `first_seen` keeps the
+    /// statistics from each connection's first inspection, by the client's address.
+    fn inspect(
+        &mut self,
+        socket: Socket,
+        first_seen: &mut BTreeMap<SocketAddr, Option<Traffic>>,
+        pause_ms: u32,
+    ) -> (Socket, bool) {
+        let is_balancer = self.settings.balancers.contains(&socket.remote().ip());
+        // If the statistics do not show whether a request or a response came last, assume that a request is
+        // running as long as the database uses the CPU.
+        let is_busy = !is_balancer
+            && socket.traffic().is_some_and(Traffic::is_ambiguous)
+            && self.is_server_busy(&socket);
+        // `is_server_busy` takes time, so read the statistics again.
+        let socket = socket.refreshed();
+        let now = socket.traffic();
+        let first = *first_seen.entry(socket.remote()).or_insert(now);
+        let (Some(first), Some(now)) = (first, now) else {
+            return (socket, false);
+        };
+        let quiet_ms = if is_balancer {
+            BALANCER_QUIET_MS
+        } else {
+            QUIET_MS
+        };
+        let has_finished = !now.is_in_request(is_busy)
+            && (is_quiet(now, quiet_ms) || has_just_responded(first, now, pause_ms));
+        (socket, has_finished)
+    }
+
+    /// Resets one connection. Fails only if the kernel refuses and a request may be running.
+    fn reset(&mut self, socket: &Socket) -> io::Result<()> {
+        let may_have_request = socket.traffic().is_none_or(Traffic::awaits_response);
+        self.has_cut_request |= may_have_request;
+        let result = socket.reset();
+        if result.is_err() && !may_have_request {
+            // This is harmless, because the database closes an idle connection when it stops.
+            return Ok(());
+        }
+        self.inodes.push(socket.inode());
+        result
+    }
+
     /// Waits up to `REQUEST_GRACE` until the database has closed the reset sockets. Aegis closes one only
     /// after it has finished that socket's statement. Returns whether a request may still be running.
     pub(crate) async fn settle(self) -> bool {
@@ -126,17 +142,19 @@ impl<'a> Clients<'a> {
         if self.inodes.is_empty() {
             return self.has_cut_request;
         }
-        let owner = block_in_place(|| proc::find_socket_owner(&self.inodes));
-        if let Ok(Some(pid)) = owner {
-            while proc::holds_any_socket(pid, &self.inodes) {
-                if Instant::now() >= deadline {
-                    return true;
-                }
-                sleep(POLL_INTERVAL).await;
+        let pid = match block_in_place(|| proc::find_socket_owner(&self.inodes)) {
+            Ok(Some(pid)) => pid,
+            Ok(None) => return false,
+            // The search has failed, so a cut request may still be running.
+            Err(_) => return self.has_cut_request,
+        };
+        while proc::holds_any_socket(pid, &self.inodes) {
+            if Instant::now() >= deadline {
+                return true;
             }
+            sleep(POLL_INTERVAL).await;
         }
-        // If the search for the sockets' process failed, a cut request may still be running.
-        owner.is_err() && self.has_cut_request
+        false
     }
 
     /// Whether the database, which holds `socket`, is using the CPU. Returns `true` if its process cannot
@@ -162,11 +180,6 @@ impl<'a> Clients<'a> {
         });
         Ok(sockets)
     }
-}
-
-/// Whether a request may be waiting for its response. If the traffic is unknown, it may.
-fn awaits_response(traffic: Option<Traffic>) -> bool {
-    traffic.is_none_or(Traffic::awaits_response)
 }
 
 /// Whether the client has received everything, and the database has sent nothing for `for_ms`.

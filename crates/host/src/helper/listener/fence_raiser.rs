@@ -1,10 +1,7 @@
-//! Raises the fence for one restart of the database. This code runs in the *listener*, the helper process
-//! that owns the firewall rules and stores the peers' writes while the database is down.
+//! Raises the fence for one restart of the database.
 //!
-//! A *fence* is a period in which no client can write to the database. During a fence, a change in the
-//! record counts cannot be a client's doing, which lets the daemon detect a loss. The two processes
-//! communicate through files (`Control`). The daemon writes an `Order` for a restart. The listener takes
-//! its rules through two modes, and then writes the *fence file* to tell the daemon that the fence is up:
+//! After the daemon's order for a restart, the listener takes its firewall rules through two modes, and then
+//! writes the *fence file* to tell the daemon that no client can write:
 //!
 //! 1. In `Mode::Closing`, the rules refuse new connections. Running requests get time to finish, and
 //!    their connections are then reset. A request that is reset before it finishes is *cut*.
@@ -74,17 +71,19 @@ impl<'a> FenceRaiser<'a> {
             Order::Restart(terms) => Some(terms),
             Order::Stay | Order::Leave => None,
         };
-        self.stage = match (std::mem::replace(&mut self.stage, Stage::NotStarted), mode) {
-            _ if !mode.shuts_clients_out() => {
-                // Clients have access in this mode. If the daemon has ordered a restart, `UNFENCED` tells
-                // it not to wait for a fence.
-                self.listener.control.set(Flag::UNFENCED, terms.is_some())?;
-                Stage::NotStarted
-            }
-            (Stage::NotStarted, _) => self.end_requests().await?,
-            (Stage::RequestsEnded(clients), Mode::Fenced) => self.raise(clients).await?,
-            (stage, _) => stage,
-        };
+        let stage = std::mem::replace(&mut self.stage, Stage::NotStarted);
+        if mode.shuts_clients_out() {
+            self.stage = match stage {
+                Stage::NotStarted => self.end_requests().await?,
+                Stage::RequestsEnded(clients) if mode == Mode::Fenced => {
+                    self.raise(clients).await?
+                }
+                unchanged => unchanged,
+            };
+        } else {
+            // If the daemon has ordered a restart, `UNFENCED` tells it not to wait for a fence.
+            self.listener.control.set(Flag::UNFENCED, terms.is_some())?;
+        }
         self.apply_terms(terms.unwrap_or(&Terms::Everyone)).await
     }
 
@@ -121,11 +120,12 @@ impl<'a> FenceRaiser<'a> {
         let control = &self.listener.control;
         let mut state = self.listener.state.lock().await;
         let earlier = std::mem::replace(&mut self.terms, terms.clone());
-        if std::mem::take(&mut self.is_admitting) {
+        if self.is_admitting {
+            self.is_admitting = false;
             state.admitted_packets = state.rules.end_admission().await?;
         }
         if let Terms::Except(group) = terms {
-            control.remove("fence")?;
+            control.suspend_fence()?;
             self.is_admitting = state.rules.admit(group).await.is_ok();
             if self.is_admitting {
                 // The daemon waits for this confirmation. An error needs no handling here: without the

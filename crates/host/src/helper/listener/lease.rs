@@ -1,5 +1,4 @@
-//! The daemon's lease on the listener. During a restart of the database, the listener process shuts clients
-//! out, stores the writes that peers replicate, and afterwards *replays* them to the database.
+//! The daemon's lease on the listener.
 //!
 //! The daemon renews the lease by touching a file. If the daemon dies, the lease expires, and the
 //! listener replays the stored writes, lets clients in and exits. A dead daemon therefore cannot keep the
@@ -41,6 +40,7 @@ struct Renewal {
     /// How long the listener has run since it first saw this value of `modified`.
     age_ms: u64,
 }
+
 impl Lease {
     pub(crate) fn new(control: Control) -> Self {
         Self {
@@ -82,10 +82,8 @@ impl Lease {
         if elapsed_ms <= PAUSE_MAX_MS {
             self.advance(elapsed_ms);
         } else if has_peers && self.control.set(Flag::PAUSED, true).is_err() {
-            // The flag's file could not be written, perhaps because the disk is full. Increment the count
-            // of peers' writes that the listener has refused instead. That count needs no disk space, and
-            // it too makes the daemon report a loss.
-            self.control.note_refusal();
+            // The disk may be full. This count needs no disk space, and also makes the daemon report a loss.
+            self.control.note_dropped_write();
         }
     }
 
@@ -108,6 +106,7 @@ impl Lease {
         modified.is_none() || age_ms > LEASE_MS
     }
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,23 +2,13 @@
 //! the writes that peers replicate meanwhile, and replays them in order afterwards. It runs from the
 //! node's restart to the end of the plan, and survives a restart of the daemon.
 //!
-//! | Term | Meaning |
-//! |---|---|
-//! | Hold | The daemon's order for a restart: store the peers' writes, and shut clients out |
-//! | Fence | A period of a hold in which firewall rules let no client reach the database. Record counts from before and after the restart are then comparable |
-//! | Fence source | The source IP address that the rules let through a fence. The daemon's own requests use it |
-//! | Marker | A file that tells the daemon to connect from the fence source |
-//! | Release | The daemon's end of a hold, which allows the replay |
-//! | Dismissal | The daemon's order to exit once every stored write is replayed (`Order::Leave`) |
-//! | Lease | A file that the daemon touches every second. Its expiry counts as a release and a dismissal |
+//! The listener starts in `Mode::Standby`, where peers and clients reach the database, and the peers' writes
+//! are stored only if the database's port is closed. A hold diverts all peers to the listener, and raises
+//! the fence. After the release and the replay, the listener returns to `Standby` in case the database
+//! crashes. It exits once the daemon has *dismissed* it (`Order::Leave`) or has died (`lease`).
 //!
-//! A `Mode` is the set of firewall rules in force. The listener starts in `Standby`, where peers and
-//! clients reach the database, and the peers' writes are stored only if the database's port is closed. A
-//! hold changes to a mode that diverts all peers to the listener. After the replay, the listener returns to
-//! `Standby` in case the database crashes, and after its dismissal it exits in `Off`.
-//!
-//! This file has the setup and the main loop. The loop reads the daemon's order from files (`control`),
-//! lets the pure function `next_mode` choose the mode, and has `state` put that mode into effect.
+//! This file has the setup. `main_loop` then follows the daemon's orders, and `peers` serves the diverted
+//! connections.
 //!
 //! The listener never touches the database's files. A stored write is acknowledged only once it is on
 //! disk, and every outcome other than delivery in order is in the report that the daemon reads:
@@ -35,12 +25,14 @@ mod clients;
 mod control;
 mod fence_raiser;
 mod lease;
+mod main_loop;
 mod peers;
 mod queue;
 mod replay;
 mod rules;
 mod source;
 mod state;
+mod table;
 #[cfg(test)]
 mod tests;
 mod upstream;
@@ -53,28 +45,25 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_node::data::fence::{Facts, Mode, Order, Terms, next_mode};
+use aegis_updates_node::data::fence::{Facts, Mode, Terms, next_mode};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::control::Control;
 use self::control::Flag;
 pub use self::control::fence_marker;
-use self::fence_raiser::FenceRaiser;
 use self::lease::Lease;
 use self::queue::Queue;
 use self::rules::Rules;
 pub(crate) use self::rules::probe;
-pub(crate) use self::source::Obstacle;
-pub(crate) use self::source::try_source;
+pub(crate) use self::source::{Obstacle, try_source};
 use self::state::State;
 use self::upstream::Upstream;
 
-const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most disk space that stored writes may use. Further writes are refused.
@@ -162,12 +151,7 @@ async fn listen(
     control: &Control,
     connections: TaskTracker,
 ) -> Result<()> {
-    // The daemon learns the listener's state from files, and a killed listener may have left outdated ones.
-    // Reset them: no fence is up, nobody is exempt from the next fence (`Terms::Everyone`), and the
-    // database is not yet known to be open to peers and clients (`Flag::OPEN`).
-    control.lower_fence()?;
-    control.confirm_terms(&Terms::Everyone)?;
-    control.set(Flag::OPEN, false)?;
+    reset_status(control)?;
     if settings.refuses_clients && settings.database.is_ipv6() {
         rules::add_ipv6_source().await?;
     }
@@ -190,15 +174,7 @@ async fn listen(
     };
     state.rules.set(Mode::Standby).await?;
     control.announce()?;
-    // An earlier listener may have left writes undelivered. If it left none, the queue is closed, and
-    // writes go straight to the database until `enter` opens a new one for a hold or a crash.
-    let facts = Facts {
-        has_writes: state.has_writes(),
-        ..Facts::default()
-    };
-    let mode = next_mode(Mode::Standby, &lease.order(), facts);
-    state.queue.take_if(|_| !facts.has_writes);
-    state.enter(mode, &lease).await?;
+    enter_first_mode(&mut state, &lease).await?;
 
     let listener = Arc::new(Listener {
         upstream: Upstream::new(&settings),
@@ -229,121 +205,24 @@ async fn listen(
     Ok(control.set_marker(None)?)
 }
 
-impl Listener {
-    /// The main loop. Returns once the mode is `Off`.
-    async fn follow_daemon(&self) -> Result<()> {
-        // The `raiser` waits for the clients' running requests to end, and then tells the daemon that the
-        // fence is up. It exists from the start of a hold until the database is up after the release.
-        let mut raiser: Option<FenceRaiser> = None;
-        // `wanted_at` is when the daemon last needed this listener. Long after that, `next_mode` abandons
-        // the replay. `progressed_at` is when the replay last made progress or could not run.
-        let mut wanted_at = Instant::now();
-        let mut progressed_at = Instant::now();
-        loop {
-            let mode = self.state.lock().await.rules.mode();
-            let may_replay = mode != Mode::Standby && self.lease.is_released();
-            // Check `is_released` again, because the daemon may have begun a new hold during the probe.
-            let mut is_up = may_replay && self.is_database_up().await && self.lease.is_released();
-            if is_up {
-                if let Some(raiser) = raiser.take() {
-                    raiser.end().await?;
-                }
-                is_up = self.replay(&mut progressed_at).await?;
-            }
-            // If `progressed_at` gets too old, `next_mode` ends the fence, so that a stuck replay does not
-            // keep clients out. Reset it while the database's port is closed. Clients could not connect
-            // anyway, and keeping the fence proves that none has written, so a rollback can still restore
-            // the copy of the data directory without a loss.
-            let database = self.settings.database;
-            if !may_replay || source::accepting_socket(database).await.is_none() {
-                progressed_at = Instant::now();
-            }
-            let mut state = self.state.lock().await;
-            let order = self.lease.order();
-            if matches!(order, Order::Restart(_)) && raiser.is_none() {
-                raiser = Some(FenceRaiser::new(self));
-                // A stalled replay may have let new writes overtake the queue. During a restart, every
-                // write must be stored again.
-                state.is_overtaking = false;
-            }
-            if raiser.is_some() || order != Order::Leave {
-                wanted_at = Instant::now();
-            }
-            let facts = Facts {
-                can_fence: self.upstream.uses_fence_source(),
-                have_requests_ended: raiser
-                    .as_ref()
-                    .is_some_and(FenceRaiser::have_requests_ended),
-                has_writes: state.has_writes(),
-                is_database_up: is_up,
-                stalled_ms: progressed_at.elapsed().as_millis() as u64,
-                dismissed_ms: wanted_at.elapsed().as_millis() as u64,
-            };
-            let next = next_mode(state.rules.mode(), &order, facts);
-            if next != state.rules.mode() {
-                state.enter(next, &self.lease).await?;
-            }
-            drop(state);
-            if let Some(raiser) = &mut raiser {
-                raiser.advance(next, &order).await?;
-            }
-            match next {
-                Mode::Off => return Ok(()),
-                // Something has changed, so the next step may be due at once.
-                _ if next != mode || is_up => {}
-                _ if may_replay => sleep(RETRY_PAUSE).await,
-                _ => sleep(POLL_INTERVAL).await,
-            }
-        }
-    }
+/// Resets the files from which the daemon learns the listener's state, because a killed listener may have
+/// left outdated ones.
+fn reset_status(control: &Control) -> Result<()> {
+    control.lower_fence()?;
+    control.confirm_terms(&Terms::Everyone)?;
+    Ok(control.set(Flag::OPEN, false)?)
+}
 
-    /// Switches the rules from making clients wait to refusing them, once `CLIENT_WAIT` has passed or the
-    /// daemon has stopped working on a failed restart (`has_given_up`). `Flag::REFUSED` tells the daemon
-    /// so. This runs beside the main loop, so a slow step there cannot delay it.
-    async fn expire_client_wait(&self) -> Result<()> {
-        loop {
-            sleep(RETRY_PAUSE).await;
-            let rules = &mut self.state.lock().await.rules;
-            let were_waiting = rules.makes_clients_wait();
-            rules.has_given_up = self.control.has_given_up();
-            rules.set(rules.mode()).await?;
-            if were_waiting && !rules.makes_clients_wait() {
-                let _ = self.control.set(Flag::REFUSED, true);
-            }
-        }
+/// Enters the mode that suits the daemon's order and any writes that an earlier listener left undelivered.
+async fn enter_first_mode(state: &mut State, lease: &Lease) -> Result<()> {
+    let facts = Facts {
+        has_writes: state.has_writes(),
+        ..Facts::default()
+    };
+    let mode = next_mode(Mode::Standby, &lease.order(), facts);
+    if !facts.has_writes {
+        // Writes go straight to the database until `enter` opens a new queue for a hold or a crash.
+        state.queue = None;
     }
-
-    /// Tests the fence source every second. If the host's own firewall blocks that address, the main loop
-    /// lets clients in. The daemon could not reach the database to verify it, so keeping the fence would
-    /// shut clients out indefinitely.
-    async fn watch_source(&self) -> Result<()> {
-        loop {
-            // After a failed restart, the fence may be keeping clients from damaged data. Skip the test
-            // then, so that only the daemon can end that fence.
-            let is_left_to_daemon = self.control.has_given_up()
-                && self.control.shuts_clients_out()
-                && !self.lease.is_released();
-            if self.settings.refuses_clients && !is_left_to_daemon {
-                self.check_source().await?;
-            }
-            sleep(SOURCE_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// Tests the fence source, and makes this process and the daemon use it only if it works. An
-    /// inconclusive test, as when the database is down, changes nothing.
-    async fn check_source(&self) -> Result<()> {
-        let database = self.settings.database;
-        let Some(result) = try_source(database).await else {
-            return Ok(());
-        };
-        let works = result.is_ok();
-        let has_changed = works != self.upstream.uses_fence_source();
-        // If the default source address is blocked too, changing to it would not help.
-        if has_changed && (works || self.upstream.accepts_default_source().await) {
-            self.control.set_marker(works.then_some(database))?;
-            self.upstream.set_uses_fence_source(works);
-        }
-        Ok(())
-    }
+    state.enter(mode, lease).await
 }

@@ -1,4 +1,4 @@
-//! The HTTP server of the listener, the process that stands in for the database during a restart.
+//! The listener's HTTP server, which stands in for the database during a restart.
 //!
 //! While the database is down or restarting, firewall rules *divert* the connections from its peers'
 //! addresses to this server. The server stores the peers' writes in a queue, and the listener *replays*
@@ -139,39 +139,55 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<Body>, NoResponse> {
     let request = request.map(Body::new);
-    let (method, path) = (request.method(), request.uri().path());
-    let is_read = method.is_safe();
-    let is_probe = path == "/health" || path.starts_with("/api/v1/cluster/");
+    let path = request.uri().path();
     let agent = request.headers().get(header::USER_AGENT);
     let is_daemon = agent.is_some_and(|it| it.as_bytes().starts_with(b"aegis-updates/"));
     if path == "/health" && !is_daemon {
-        let (parts, body) = request.into_parts();
-        let Ok(body) = to_bytes(body, HEALTH_BODY_MAX).await else {
-            return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
-        };
-        let request = Request::from_parts(parts, body);
-        let response = waiting::check_health(listener, connection, request).await;
-        // Unlike a closed connection, a 503 makes `curl --retry` try again.
-        return Ok(response.unwrap_or_else(|| reply(StatusCode::SERVICE_UNAVAILABLE)));
+        return Ok(repeat_health_check(listener, connection, request).await);
     }
-    // A read normally waits for the database. But if the firewall rules do not make clients wait, as when a
-    // restart has taken too long, the read is forwarded at once. If the database is down, the read then
-    // fails quickly, and a proxy can repeat it on another node.
-    if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {
+    let is_probe = path == "/health" || path.starts_with("/api/v1/cluster/");
+    if is_probe {
         return listener.upstream.send(request).await;
     }
-    let is_query = method == Method::POST && path == QUERY_PATH;
-    let is_replicated = is_query && request.headers().contains_key(REPLICATED_HEADER);
-    if !is_replicated {
-        // This is a client's request, and it waits until the database serves. `guard` aborts the body if
-        // the client disconnects, so that the database does not run an abandoned request.
-        let send = listener
-            .upstream
-            .send(request.map(|body| connection.guard(body)));
-        let response = waiting::deliver(listener, connection, !is_read, send).await;
-        return response.unwrap_or_else(|| Ok(reply(StatusCode::SERVICE_UNAVAILABLE)));
+    let is_query = request.method() == Method::POST && path == QUERY_PATH;
+    if is_query && request.headers().contains_key(REPLICATED_HEADER) {
+        return forward_or_store(listener, request).await;
     }
-    forward_or_store(listener, request).await
+    forward_client_request(listener, connection, request).await
+}
+
+/// Repeats a client's `/health` request until the database responds.
+async fn repeat_health_check(
+    listener: &Listener,
+    connection: Connection,
+    request: Request<Body>,
+) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    let Ok(body) = to_bytes(body, HEALTH_BODY_MAX).await else {
+        return reply(StatusCode::PAYLOAD_TOO_LARGE);
+    };
+    let request = Request::from_parts(parts, body);
+    let response = waiting::check_health(listener, connection, request).await;
+    // Unlike a closed connection, a 503 makes `curl --retry` try again.
+    response.unwrap_or_else(|| reply(StatusCode::SERVICE_UNAVAILABLE))
+}
+
+/// Forwards a client's request once the database serves.
+async fn forward_client_request(
+    listener: &Listener,
+    connection: Connection,
+    request: Request<Body>,
+) -> Result<Response<Body>, NoResponse> {
+    let is_write = !request.method().is_safe();
+    // If the firewall rules do not make clients wait, as when a restart has taken too long, a read is
+    // forwarded at once. If the database is down, it fails quickly, and a proxy can repeat it on another node.
+    if !is_write && !listener.state.lock().await.rules.makes_clients_wait() {
+        return listener.upstream.send(request).await;
+    }
+    let request = request.map(|body| connection.abort_on_disconnect(body));
+    let send = listener.upstream.send(request);
+    let response = waiting::deliver(listener, connection, is_write, send).await;
+    response.unwrap_or_else(|| Ok(reply(StatusCode::SERVICE_UNAVAILABLE)))
 }
 
 /// Handles a peer's replicated statement. If a queue exists, the statement is normally stored behind the
@@ -191,9 +207,8 @@ async fn forward_or_store(
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {
         return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
     };
-    // `forwarded_writes` tracks the writes that are being forwarded, with one token each. A restart waits
-    // for those writes before it raises the *fence*, the firewall rules that keep all writes from the
-    // database. The token is taken under the state's lock, so a restart that begins now sees the token.
+    // A fence is raised only once every token is dropped. The token is taken under the state's lock, so a
+    // restart that begins now sees it.
     let token = {
         let state = listener.state.lock().await;
         let may_forward = state.queue.is_none() || state.is_overtaking;
@@ -230,7 +245,7 @@ async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
         let mode = next_mode(Mode::Standby, &Order::Stay, facts);
         if state.enter(mode, &listener.lease).await.is_err() {
             // Count the refused write, so that the daemon reports it as a loss.
-            listener.control.note_refusal();
+            listener.control.note_dropped_write();
             return false;
         }
     }

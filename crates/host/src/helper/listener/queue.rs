@@ -1,6 +1,4 @@
-//! The durable, bounded queue of the SQL statements that peers replicated while the database was down. The
-//! *listener*, a helper process, accepts those statements in place of the database. Once the database is
-//! back, the listener *replays* them: it sends them to the database, oldest first.
+//! The listener's durable, bounded queue of the SQL statements that peers replicated during an outage.
 //!
 //! The queue has one file per statement. It also maintains a `Report`, a file from which the daemon learns
 //! how many statements were replayed, and whether any were lost. All methods block.
@@ -31,11 +29,16 @@ const BLOCK_BYTES: u64 = 4096;
 /// fill the disk.
 const SKIPPED_KEPT: usize = 1000;
 
+struct Entry {
+    sequence: u64,
+    disk_bytes: u64,
+}
+
 pub(crate) struct Queue {
     /// Locates the files that the listener shares with the daemon, including the queue and the report.
     control: Control,
-    /// Each statement's sequence number and size on disk, oldest first.
-    entries: VecDeque<(u64, u64)>,
+    /// The stored statements, oldest first.
+    entries: VecDeque<Entry>,
     next_sequence: u64,
     bytes: u64,
     bytes_max: u64,
@@ -97,9 +100,8 @@ impl Queue {
         }
         self.report.dropped += 1;
         if self.control.save_report(&self.report).is_err() {
-            // The disk is probably full. `note_refusal` counts the dropped statement by extending a sparse
-            // file, which needs no free space.
-            self.control.note_refusal();
+            // The disk is probably full, and this count needs no free space.
+            self.control.note_dropped_write();
         }
         false
     }
@@ -107,7 +109,7 @@ impl Queue {
     /// Marks the oldest statement as being sent and returns it, or returns `None` if the queue is
     /// empty. Call `finish_delivery` with the outcome.
     pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let Some(&(sequence, _)) = self.entries.front() else {
+        let Some(&Entry { sequence, .. }) = self.entries.front() else {
             // The queue is empty, so save the count of replayed statements. A failure is ignored: every
             // loss is recorded already, and a full disk must not keep the replay from ending.
             if self.report != Report::default() {
@@ -124,7 +126,11 @@ impl Queue {
     /// Records the outcome of sending the oldest statement. The statement stays queued only if the database
     /// did not execute it (`NotApplied`), because only then is it safe to send again.
     pub(crate) fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), Error> {
-        let Some(&(sequence, size)) = self.entries.front() else {
+        let Some(&Entry {
+            sequence,
+            disk_bytes,
+        }) = self.entries.front()
+        else {
             return Ok(());
         };
         let sending = self.path(sequence, SENDING);
@@ -139,7 +145,7 @@ impl Queue {
             Delivery::Rejected | Delivery::InDoubt => self.skip(sequence, delivery)?,
         }
         self.entries.pop_front();
-        self.bytes -= size;
+        self.bytes -= disk_bytes;
         Ok(())
     }
 
@@ -166,9 +172,12 @@ impl Queue {
     }
 
     fn append(&mut self, sequence: u64, length: u64) {
-        let size = length.next_multiple_of(BLOCK_BYTES);
-        self.entries.push_back((sequence, size));
-        self.bytes += size;
+        let disk_bytes = length.next_multiple_of(BLOCK_BYTES);
+        self.entries.push_back(Entry {
+            sequence,
+            disk_bytes,
+        });
+        self.bytes += disk_bytes;
         self.next_sequence = sequence + 1;
     }
 

@@ -1,8 +1,8 @@
 //! Replays stored writes to a restarted database.
 //!
-//! While the database is down, the *listener* process accepts the SQL statements that peers replicate
-//! to it, and stores them in a queue. Once the database (the *upstream*) is up and the daemon allows
-//! the replay, this file delivers them, one at a time and oldest first.
+//! The listener has stored the SQL statements that peers replicated in a queue. Once the database (the
+//! *upstream*) is up and the daemon has released the hold, this file delivers them, one at a time and
+//! oldest first.
 //!
 //! New statements queue behind the stored ones, so the order is kept. If they arrive faster than the
 //! replay delivers, they bypass the queue instead (`is_overtaking`), and the listener reports that
@@ -26,6 +26,7 @@ struct Progress {
     /// When the queue's length was last sampled, and that length.
     sample: Option<(Instant, usize)>,
 }
+
 impl Progress {
     /// Takes a sample once per `CATCH_UP_INTERVAL`, and returns true if the queue has not shrunk.
     ///
@@ -48,9 +49,10 @@ impl Listener {
     /// replicates to this node, an open port suffices: there is nothing to deliver, and the database may
     /// use TLS, which the listener's health check does not support.
     pub(super) async fn is_database_up(&self) -> bool {
-        match self.settings.peers.is_empty() {
-            true => self.upstream.is_listening().await,
-            false => self.upstream.is_healthy().await,
+        if self.settings.peers.is_empty() {
+            self.upstream.is_listening().await
+        } else {
+            self.upstream.is_healthy().await
         }
     }
 
@@ -60,17 +62,19 @@ impl Listener {
     /// later. Returns true once nothing is left to deliver, or if the daemon has suspended the replay for
     /// another restart (`is_released` is false).
     pub(super) async fn replay(&self, progressed_at: &mut Instant) -> Result<bool> {
-        // The measurement of the queue's progress starts again with each call. An HTTP 429 or 503 from the
-        // database ends the call, so time lost to such responses never makes new statements bypass the
-        // queue. After a 429 (rate limited), `Upstream` changes its source address to get past the limit.
+        // The measurement starts again with each call. An HTTP 429 or 503 from the database ends the call,
+        // so time lost to such responses never makes new statements bypass the queue.
         let mut progress = Progress::default();
         loop {
             let mut guard = self.state.lock().await;
             let state = &mut *guard;
             // There is no queue while the peers' writes go straight to the database.
-            let Some(queue) = state.queue.as_mut().filter(|_| self.lease.is_released()) else {
+            let Some(queue) = &mut state.queue else {
                 return Ok(true);
             };
+            if !self.lease.is_released() {
+                return Ok(true);
+            }
             if progress.detect_stall(Instant::now(), queue.length()) {
                 state.is_overtaking = true;
                 block_in_place(|| queue.note_reordering())?;
@@ -84,13 +88,10 @@ impl Listener {
             if let Some(queue) = self.state.lock().await.queue.as_mut() {
                 block_in_place(|| queue.finish_delivery(delivery))?;
             }
-            // `Rejected` means that the database ran the statement and returned an error, so the replay
-            // continues. Any outcome but `Applied` or `Rejected` means that the database is not accepting
-            // statements.
-            if !matches!(delivery, Delivery::Applied | Delivery::Rejected) {
-                return Ok(false);
+            match delivery {
+                Delivery::Applied | Delivery::Rejected => *progressed_at = Instant::now(),
+                Delivery::NotApplied | Delivery::InDoubt => return Ok(false),
             }
-            *progressed_at = Instant::now();
         }
     }
 }

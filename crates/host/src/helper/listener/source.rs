@@ -1,9 +1,7 @@
 //! Tests whether the host's own firewall would keep the daemon from its database during a restart.
 //!
-//! During a restart, a helper process (the *listener*) shuts every client out with firewall rules (the
-//! *fence*). Those rules let the daemon through because it connects from a reserved local address, the
-//! *fence source*. `fence_source` returns that address, and `FENCE_SOURCE` is its IPv4 form,
-//! 127.174.97.1.
+//! The fence lets the daemon through because it connects from a reserved local address, the *fence source*
+//! (`fence_source`; 127.174.97.1 for IPv4).
 //!
 //! If the host's own firewall blocks or rewrites the fence source, the daemon cannot verify the restarted
 //! database. The daemon therefore runs this test before a restart, and the listener repeats it every
@@ -16,8 +14,11 @@ use aegis_updates_host_database::{FENCE_SOURCE, fence_source};
 use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{run_blocking, tcp};
 use tokio::net::TcpSocket;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::Listener;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A short timeout is enough, because the kernel completes a local handshake even if the database is
 /// busy.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -54,6 +55,42 @@ fn range_to_allow(database: &SocketAddr) -> String {
     }
 }
 
+impl Listener {
+    /// Tests the fence source every second. If the host's own firewall blocks that address, the main loop
+    /// lets clients in. The daemon could not reach the database to verify it, so keeping the fence would
+    /// shut clients out indefinitely.
+    pub(super) async fn watch_source(&self) -> anyhow::Result<()> {
+        loop {
+            // After a failed restart, the fence may be keeping clients from damaged data. Skip the test
+            // then, so that only the daemon can end that fence.
+            let is_left_to_daemon = self.control.has_given_up()
+                && self.control.shuts_clients_out()
+                && !self.lease.is_released();
+            if self.settings.refuses_clients && !is_left_to_daemon {
+                self.check_source().await?;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Tests the fence source, and makes this process and the daemon use it only if it works. An
+    /// inconclusive test, as when the database is down, changes nothing.
+    async fn check_source(&self) -> anyhow::Result<()> {
+        let database = self.settings.database;
+        let Some(result) = try_source(database).await else {
+            return Ok(());
+        };
+        let works = result.is_ok();
+        let has_changed = works != self.upstream.uses_fence_source();
+        // If the default source address is blocked too, changing to it would not help.
+        if has_changed && (works || self.upstream.accepts_default_source().await) {
+            self.control.set_marker(works.then_some(database))?;
+            self.upstream.set_uses_fence_source(works);
+        }
+        Ok(())
+    }
+}
+
 /// Tests a connection from the fence source to the database. Returns `Ok` if it works, and the obstacle
 /// if the firewall interferes. Returns `None` if the test is inconclusive, for example because the
 /// database is down.
@@ -70,6 +107,7 @@ pub(crate) async fn try_source(database: SocketAddr) -> Option<Result<(), Obstac
     let kept_accepting = was_accepting && accepting_socket(database).await == Some(server);
     kept_accepting.then_some(result)
 }
+
 /// Returns the inode of the database's listening socket. Returns `None` if the port is closed or
 /// its accept queue is full.
 pub(super) async fn accepting_socket(database: SocketAddr) -> Option<u64> {

@@ -1,23 +1,9 @@
 //! The listener's mutable state, and the change from one `Mode` to another.
 //!
-//! The listener stores the writes that peers replicate while the database restarts, in a *queue*, and
-//! replays them afterwards. To receive those writes, it *diverts* the peers: its firewall rules send their
-//! connections to the listener instead of the database. The mode selects the rules:
-//!
-//! - `Standby`: clients reach the database. Peers are diverted only if the database's port is closed, as
-//!   after a crash.
-//! - `Diverting`: peers are always diverted. Clients still reach the database.
-//! - `Closing`: like `Diverting`, but clients cannot open new connections.
-//! - `Fenced`: like `Diverting`, but no packet of a client reaches the database. A *fence* is one unbroken
-//!   period of this.
-//! - `Aside`: there are no rules, while the host tries to start the database without them.
-//! - `Off`: there are no rules, and the listener exits.
-//!
-//! Entering a mode also opens or closes the queue, and updates the flag files (`Control`) from which the
-//! daemon learns the listener's state.
-//!
-//! The daemon *holds* the listener for a restart, and *releases* it when the stored writes may be replayed.
-//! The listener reads which of the two applies from the `Lease`.
+//! The mode selects the firewall rules (`table`), which can *divert* the peers' connections to the listener
+//! and shut clients out. Entering a mode also opens or closes the queue of stored writes, and updates the
+//! flag files from which the daemon learns the listener's state. The daemon may read those files at any
+//! moment, so the order of these steps matters.
 
 use aegis_updates_node::data::fence::Mode;
 use anyhow::Result;
@@ -69,7 +55,9 @@ impl State {
             // The listener is about to exit.
             Mode::Off => {
                 // `abandon` keeps any writes that were not replayed on disk, for an operator.
-                block_in_place(|| self.queue.take().map_or(Ok(()), Queue::abandon))?;
+                if let Some(queue) = self.queue.take() {
+                    block_in_place(|| queue.abandon())?;
+                }
                 self.rules.set(mode).await
             }
             // Normal service. `Flag::OPEN` tells the daemon that peers and clients reach the database.
@@ -83,8 +71,7 @@ impl State {
                 self.is_overtaking = false;
                 Ok(self.control.set(Flag::OPEN, true)?)
             }
-            // These modes need the queue. It is opened before the rules change, so that the first diverted
-            // write can be stored.
+            // The queue is opened before the rules change, so that the first diverted write can be stored.
             Mode::Aside | Mode::Diverting | Mode::Closing | Mode::Fenced => {
                 self.control.set(Flag::OPEN, false)?;
                 if self.queue.is_none() {

@@ -1,12 +1,9 @@
-//! The listener's HTTP client for the local database. The *listener* is a root process that accepts the SQL
-//! statements that peers replicate while the database restarts, and stores them in a queue. This HTTP
-//! client *replays* the queue to the database afterwards. It also forwards requests that the listener does
-//! not store, and checks the database's health.
+//! The listener's HTTP client for the local database. It replays the peers' stored statements, forwards the
+//! requests that the listener does not store, and checks the database's health.
 //!
-//! During a restart, the listener's firewall rules shut the database's clients out (the *fence*), but
-//! connections from this module must still pass. They therefore carry the socket mark `OWN_MARK`, which the
-//! rules accept. A fence also resets open connections, except those from one reserved local address, so
-//! this module connects from that address, which `fence_source` returns.
+//! Its connections must pass the fence, so they carry the socket mark `OWN_MARK`, which the firewall rules
+//! accept. A fence also resets open connections, except those from one reserved local address, so this
+//! client connects from that address (`fence_source`).
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -144,18 +141,7 @@ impl Upstream {
                 Delivery::NotApplied
             }
             StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
-            status if status.is_success() => {
-                // A 2xx response can still report a failed statement in its body. If the body cannot be
-                // read or parsed, the status decides, and the statement counts as applied.
-                let body = to_bytes(response.into_body(), RESPONSE_MAX);
-                let Ok(Ok(body)) = timeout(HEALTH_TIMEOUT, body).await else {
-                    return Delivery::Applied;
-                };
-                match serde_json::from_slice::<Value>(&body) {
-                    Ok(body) if body["success"] == false => Delivery::Rejected,
-                    _ => Delivery::Applied,
-                }
-            }
+            status if status.is_success() => delivery_of_success(response.into_body()).await,
             _ => Delivery::Rejected,
         }
     }
@@ -215,6 +201,18 @@ impl Upstream {
             socket.bind((source, 0).into())?;
         }
         socket.connect(self.database).await
+    }
+}
+
+/// Reads the body of a 2xx response, which can still report a failed statement. If the body cannot be read
+/// or parsed, the statement counts as applied.
+async fn delivery_of_success(body: Body) -> Delivery {
+    let Ok(Ok(body)) = timeout(HEALTH_TIMEOUT, to_bytes(body, RESPONSE_MAX)).await else {
+        return Delivery::Applied;
+    };
+    match serde_json::from_slice::<Value>(&body) {
+        Ok(body) if body["success"] == false => Delivery::Rejected,
+        _ => Delivery::Applied,
     }
 }
 

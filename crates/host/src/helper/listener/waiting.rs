@@ -1,18 +1,12 @@
 //! Makes a client's request wait inside the listener until the restarted database can serve it.
 //!
-//! The *listener* is the process that accepts the peers' replicated writes while the database restarts. Its
-//! firewall rules shut clients out (the *fence*), and most clients wait because their packets are dropped.
-//!
-//! The rules cannot tell a peer from a client with the same address, such as a proxy on the peer's host, so
-//! they divert that client to the listener too. Rejecting its request would fail it, because a proxy does
-//! not repeat a write that it has sent. The request therefore waits here, with its body in the kernel's
-//! buffers.
+//! During a fence, most clients wait because the firewall rules drop their packets. But the rules cannot tell
+//! a peer from a client with the same address, such as a proxy on the peer's host, so they divert that client
+//! to the listener. Rejecting its request would fail it, because a proxy does not repeat a write that it has
+//! sent. The request therefore waits here, with its body in the kernel's buffers.
 //!
 //! Waiting writes form a *line*, so that they reach the database in order of arrival. The write that holds
 //! the lock `Listener::turn` is first in line, and has the *turn*. Reads wait too, but not in line.
-//!
-//! That lock guards a timestamp, `last_waited_at`. The first write updates it for as long as the database
-//! is unavailable, so afterwards it shows when the database came back.
 
 use std::io;
 use std::net::SocketAddr;
@@ -49,6 +43,10 @@ const ORDER_MAX: Duration = Duration::from_secs(3);
 /// How often a waiting request checks whether the database is back.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The first place in line. It guards a timestamp, which the first write updates for as long as the database
+/// is unavailable. Afterwards, the timestamp therefore shows when the database came back.
+type Turn<'a> = MutexGuard<'a, Instant>;
+
 /// The addresses of a client's connection, by which the kernel is asked whether it is still open.
 #[derive(Clone, Copy)]
 pub(crate) struct Connection {
@@ -77,7 +75,6 @@ pub(crate) async fn deliver<T>(
     send: impl Future<Output = T>,
 ) -> Option<T> {
     let arrived = Instant::now();
-    let mut send = pin!(send);
     // Forward at once, unless that would overtake a waiting write or the database is not serving.
     let is_line_empty = listener.turn.try_lock().is_ok();
     if is_line_empty && let Some(token) = try_admit(listener).await {
@@ -86,49 +83,70 @@ pub(crate) async fn deliver<T>(
     }
 
     let slot = listener.waiting_slots.try_acquire().ok()?;
-    let mut turn = match is_write {
-        true => Some(await_turn(listener, connection).await?),
-        false => None,
+    let mut turn = if is_write {
+        Some(await_turn(listener, connection).await?)
+    } else {
+        None
     };
-    let token = loop {
-        match try_admit(listener).await {
-            _ if !connection.is_open() => return None,
-            Some(token) => break token,
-            None if may_wait(listener, arrived).await => sleep(CHECK_INTERVAL).await,
-            // `may_wait` can also be false because the fence has just ended, so try once more.
-            None => break try_admit(listener).await?,
-        }
-        if let Some(last_waited_at) = &mut turn {
-            **last_waited_at = Instant::now();
-        }
-    };
+    let token = await_admission(listener, connection, arrived, &mut turn).await?;
     drop(slot);
 
     let _delays_fence = is_write.then_some(token);
-    // A write keeps the turn until its response arrives or `limit` has passed. It then continues without
-    // the turn.
-    if let Some(last_waited_at) = turn {
-        let limit = match last_waited_at.elapsed() < ORDER_MAX {
-            true => TURN_MAX,
-            false => WRITE_GAP,
-        };
-        if let Ok(response) = timeout(limit, &mut send).await {
-            // Pause only after a write that arrived while the database was unavailable. If later writes
-            // paused too, steady traffic would never let the line empty.
-            if arrived < *last_waited_at {
-                sleep(WRITE_GAP).await;
-            }
-            return Some(response);
+    match turn {
+        Some(turn) => Some(send_in_turn(turn, arrived, send).await),
+        None => Some(send.await),
+    }
+}
+
+/// Waits until `try_admit` returns a token. Returns `None` if the client has gone or may wait no longer.
+async fn await_admission(
+    listener: &Listener,
+    connection: Connection,
+    arrived: Instant,
+    turn: &mut Option<Turn<'_>>,
+) -> Option<TaskTrackerToken> {
+    loop {
+        let token = try_admit(listener).await;
+        if !connection.is_open() {
+            return None;
+        }
+        if token.is_some() {
+            return token;
+        }
+        if !may_wait(listener, arrived).await {
+            // The reason may be that the fence has just ended, so try once more.
+            return try_admit(listener).await;
+        }
+        sleep(CHECK_INTERVAL).await;
+        if let Some(unavailable_at) = turn {
+            **unavailable_at = Instant::now();
         }
     }
-    Some(send.await)
+}
+
+/// Sends a write, and passes the turn on when the response arrives or is slow to arrive.
+async fn send_in_turn<T>(turn: Turn<'_>, arrived: Instant, send: impl Future<Output = T>) -> T {
+    let mut send = pin!(send);
+    let came_back_at = *turn;
+    let limit = if came_back_at.elapsed() < ORDER_MAX {
+        TURN_MAX
+    } else {
+        WRITE_GAP
+    };
+    let Ok(response) = timeout(limit, &mut send).await else {
+        drop(turn);
+        return send.await;
+    };
+    // Pause only after a write that arrived while the database was unavailable. If later writes paused too,
+    // steady traffic would never let the line empty.
+    if arrived < came_back_at {
+        sleep(WRITE_GAP).await;
+    }
+    response
 }
 
 /// Waits until this write is the first in line. Returns `None` if its client has gone.
-async fn await_turn(
-    listener: &Listener,
-    connection: Connection,
-) -> Option<MutexGuard<'_, Instant>> {
+async fn await_turn(listener: &Listener, connection: Connection) -> Option<Turn<'_>> {
     let mut turn = pin!(listener.turn.lock());
     while connection.is_open() {
         if let Ok(turn) = timeout(TURN_MAX, &mut turn).await {
@@ -201,7 +219,10 @@ async fn may_wait(listener: &Listener, arrived: Instant) -> bool {
 async fn try_admit(listener: &Listener) -> Option<TaskTrackerToken> {
     let token = {
         let state = listener.state.lock().await;
-        (!state.rules.mode().shuts_clients_out()).then(|| listener.forwarded_writes.token())?
+        if state.rules.mode().shuts_clients_out() {
+            return None;
+        }
+        listener.forwarded_writes.token()
     };
     // After a crash, no client is shut out but the port is closed.
     listener.upstream.is_listening().await.then_some(token)
@@ -217,13 +238,15 @@ impl Connection {
     ///
     /// The check before sending is not enough. If a body exceeds the kernel's buffers, the client's close
     /// arrives only after the rest of the body, so each part is checked as it is forwarded.
-    pub(crate) fn guard(self, body: Body) -> Body {
+    pub(crate) fn abort_on_disconnect(self, body: Body) -> Body {
         if body.is_end_stream() {
             return body;
         }
-        let check = move |part: Result<Bytes, axum::Error>| match self.is_open() {
-            true => part.map_err(io::Error::other),
-            false => Err(io::ErrorKind::ConnectionAborted.into()),
+        let check = move |part: Result<Bytes, axum::Error>| {
+            if !self.is_open() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            part.map_err(io::Error::other)
         };
         Body::from_stream(body.into_data_stream().map(check))
     }

@@ -5,24 +5,19 @@
 //! supervisor's control socket, and spawns a supervisor if none responds. It never starts the database
 //! itself.
 
+mod spawn;
+
 use std::ffi::OsString;
 use std::io;
-use std::process::Stdio;
-use std::sync::Mutex as Memory;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aegis_updates_host_managers::{FAILURE_LOG_LINES, FailureReport, ManagerError, ProcessManager};
-use aegis_updates_host_os::files::io_context;
-use aegis_updates_host_os::{
-    KnownDigest, MutexExt as _, ProcessIdentity, files, proc, run_blocking,
-};
+use aegis_updates_host_os::{KnownDigest, MutexExt as _, ProcessIdentity, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
-use tokio::process::Command;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
 
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Status, SupervisorSettings, log, socket};
@@ -31,10 +26,6 @@ use super::{ConfigComparison, Outcome, Reply, Request, Status, SupervisorSetting
 /// far less. For a stop request, this time is added to the stop's own timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-const SUPERVISOR_START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the database's port to become free, if it is in use but no process is seen to own
-/// it. The kernel may still be cleaning up after a process that exited.
-const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `ProcessManager` for a database that runs under the built-in supervisor.
 #[derive(Debug)]
@@ -47,10 +38,10 @@ pub struct BuiltinManager {
     commands: Vec<Vec<OsString>>,
     spawn_count: AtomicUsize,
     /// Held while a supervisor is spawned, so that concurrent callers spawn only one.
-    spawn_lock: Mutex<()>,
+    spawn_lock: tokio::sync::Mutex<()>,
     /// The digest of the installed binary, if known. It is sent with a start request, so that the
     /// supervisor need not hash the file.
-    installed_digest: Memory<Option<KnownDigest>>,
+    installed_digest: Mutex<Option<KnownDigest>>,
     /// Set once the supervisor has been asked to switch to the installed aegis-updates binary.
     reexec_requested: AtomicBool,
 }
@@ -80,10 +71,14 @@ impl ProcessManager for BuiltinManager {
 
     /// Stops the database, and waits up to `timeout` for its exit.
     ///
-    /// The unnamed argument asks a process manager to keep the database down. It is ignored, because the
-    /// supervisor always does so until the daemon requests a start. If that request takes too long, the
-    /// supervisor presumes that the daemon has died, and starts the database itself.
-    fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), ManagerError>> {
+    /// `_stays_down` is ignored, because the supervisor always keeps the database down until the daemon
+    /// requests a start. If that request takes too long, the supervisor presumes that the daemon has died, and
+    /// starts the database itself.
+    fn stop(
+        &self,
+        timeout: Duration,
+        _stays_down: bool,
+    ) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
             // The supervisor responds at the latest when `timeout` expires. The margin allows for a busy
@@ -121,12 +116,12 @@ impl ProcessManager for BuiltinManager {
     ) -> BoxFuture<'_, Result<ProcessIdentity, ManagerError>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
-            let reply = self
-                .call(
-                    &self.start_request(expected, launch_config),
-                    REQUEST_TIMEOUT,
-                )
-                .await?;
+            let request = Request::Start {
+                expected,
+                launch_config,
+                installed: *self.installed_digest.locked(),
+            };
+            let reply = self.call(&request, REQUEST_TIMEOUT).await?;
             // `into_result` uses its timeout only in the error for a slow stop, so zero will do here.
             let status = into_result(reply, Duration::ZERO)?;
             status.database.ok_or_else(|| ManagerError::StartFailed {
@@ -143,20 +138,19 @@ impl ProcessManager for BuiltinManager {
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             match self.status().await {
-                Err(ManagerError::NoSupervisor { source, .. }) if is_gone(&source) => {}
-                // In both remaining cases, spawn nothing. After another error, such as a timeout, a slow
-                // supervisor may still hold the lock that allows only one, so a second would exit at
-                // once.
                 Ok(_) => {
                     self.request_reexec().await;
-                    return Ok(None);
+                    Ok(None)
                 }
-                Err(_) => return Ok(None),
+                Err(ManagerError::NoSupervisor { source, .. }) if is_gone(&source) => {
+                    let pid = self.ensure_supervisor().await?.supervisor_pid;
+                    Ok(Some(format!(
+                        "found no database supervisor and started a new one (PID {pid})"
+                    )))
+                }
+                // A slow supervisor still holds the lock that allows only one, so a second would exit at once.
+                Err(_) => Ok(None),
             }
-            let pid = self.ensure_supervisor().await?.supervisor_pid;
-            Ok(Some(format!(
-                "found no database supervisor and started a new one (PID {pid})"
-            )))
         })
     }
 
@@ -213,47 +207,33 @@ impl ProcessManager for BuiltinManager {
     /// settings differ from the configuration file.
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus> {
         Box::pin(async move {
-            let status = self.status().await.ok();
-            let comparison = status
-                .as_ref()
-                .and_then(|status| status.config_comparison.clone());
-            let (difference, unreadable) = match comparison {
-                Some(ConfigComparison::Unreadable { why }) => (None, Some(why)),
-                Some(ConfigComparison::Differs {
-                    difference: description,
-                }) => (Some(description), None),
-                Some(ConfigComparison::Matches) | None => (None, None),
-            };
-            let unreadable = unreadable.map(|why| format!("invalid configuration: {why}"));
-            let is_supervised = status
-                .as_ref()
-                .is_some_and(|status| status.started_by_supervisor);
-            // If the supervisor started the database, a difference means that an operator has edited the
-            // configuration since. That is a *pending change*, which the next restart applies. If the
-            // database was started by hand, a difference is *drift*: settings that a restart would
-            // discard. An unreadable configuration is reported as drift too.
-            ManagerStatus {
+            let mut report = ManagerStatus {
                 name: "its own supervisor".to_owned(),
-                stopped_by_operator: false,
-                is_stop_requested: false,
-                started_on_request: false,
-                is_start_locked: false,
-                other_program: None,
-                query_error: None,
-                drift: unreadable.or_else(|| {
-                    let difference = difference.clone().filter(|_| !is_supervised)?;
-                    Some(format!(
-                        "the database was started outside aegis-updates and does not match its configuration: {difference}"
-                    ))
-                }),
-                pending_changes: difference.filter(|_| is_supervised),
-                changed_settings: None,
-                unit_to_reload: None,
-                failure: None,
                 log_hint: self.settings.log.display().to_string(),
-                restarts: status.as_ref().map_or(0, |status| status.restarts),
-                problem: status.and_then(|status| status.problem),
+                ..ManagerStatus::default()
+            };
+            let Ok(status) = self.status().await else {
+                return report;
+            };
+            report.restarts = status.restarts;
+            report.problem = status.problem;
+            match status.config_comparison {
+                Some(ConfigComparison::Matches) | None => {}
+                // An operator has edited the configuration since the start. The next restart applies the edit.
+                Some(ConfigComparison::Differs { difference }) if status.started_by_supervisor => {
+                    report.pending_changes = Some(difference);
+                }
+                // The database was started by hand, with settings that a restart would discard.
+                Some(ConfigComparison::Differs { difference }) => {
+                    report.drift = Some(format!(
+                        "the database was started outside aegis-updates and does not match its configuration: {difference}"
+                    ));
+                }
+                Some(ConfigComparison::Unreadable { why }) => {
+                    report.drift = Some(format!("invalid configuration: {why}"));
+                }
             }
+            report
         })
     }
 }
@@ -266,8 +246,8 @@ impl BuiltinManager {
             port,
             commands,
             spawn_count: AtomicUsize::new(0),
-            spawn_lock: Mutex::default(),
-            installed_digest: Memory::default(),
+            spawn_lock: tokio::sync::Mutex::default(),
+            installed_digest: Mutex::default(),
             reexec_requested: AtomicBool::default(),
         }
     }
@@ -285,81 +265,9 @@ impl BuiltinManager {
         self.reexec_requested.store(!retry_later, Ordering::Relaxed);
     }
 
-    fn start_request(&self, expected: Digest, launch_config: LaunchConfig) -> Request {
-        let installed = self.installed_digest.locked();
-        Request::Start {
-            expected,
-            launch_config,
-            installed: *installed,
-        }
-    }
-
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn status(&self) -> Result<Status, ManagerError> {
         Ok(self.call(&Request::Status, STATUS_TIMEOUT).await?.status)
-    }
-
-    /// Returns the supervisor's status, after spawning one if none responds. The supervisor
-    /// outlives the daemon, and a running database is not affected.
-    #[cfg_attr(feature = "testing", visibility::make(pub))]
-    pub(crate) async fn ensure_supervisor(&self) -> Result<Status, ManagerError> {
-        let _spawn_guard = self.spawn_lock.lock().await;
-        if let Ok(status) = self.status().await {
-            return Ok(status);
-        }
-        // A new supervisor starts the database, so first check that no other process has its port.
-        let deadline = Instant::now() + PORT_RELEASE_TIMEOUT;
-        loop {
-            match self.check_port_owner().await {
-                Err(ManagerError::ForeignDatabase { pid: None, .. })
-                    if Instant::now() < deadline =>
-                {
-                    sleep(Duration::from_millis(20)).await;
-                }
-                outcome => break outcome?,
-            }
-        }
-        self.spawn_supervisor().await.map_err(ManagerError::Io)?;
-        let deadline = Instant::now() + SUPERVISOR_START_TIMEOUT;
-        loop {
-            match self.status().await {
-                Err(ManagerError::NoSupervisor { .. }) if Instant::now() < deadline => {
-                    sleep(Duration::from_millis(20)).await;
-                }
-                outcome => return outcome,
-            }
-        }
-    }
-
-    /// Fails if a process other than the database or one of its children listens on the database's port.
-    /// A child is recognized by its Unix session, which is that of the current database process or of a
-    /// recent one (`state.sessions`).
-    async fn check_port_owner(&self) -> Result<(), ManagerError> {
-        let port = self.port;
-        let state = self.load_state().await?;
-        let install_path = self.settings.install_path.clone();
-        run_blocking(move || {
-            let listening = proc::listening(port).map_err(|error| {
-                ManagerError::Io(io_context("read", "/proc/net/tcp".as_ref())(error))
-            })?;
-            let belongs_to_database = |pid: u32| {
-                let session = proc::session(pid);
-                let identity = state.database;
-                identity
-                    .is_some_and(|identity| identity.pid == pid || session == Some(identity.pid))
-                    || session.is_some_and(|session| state.sessions.contains(&session))
-            };
-            if listening.sockets == 0 || listening.pid.is_some_and(belongs_to_database) {
-                return Ok(());
-            }
-            Err(ManagerError::ForeignDatabase {
-                port,
-                pid: listening.pid,
-                executable: listening.pid.and_then(proc::executable_path),
-                install_path,
-            })
-        })
-        .await
     }
 
     async fn load_state(&self) -> Result<SupervisorState, ManagerError> {
@@ -369,36 +277,6 @@ impl BuiltinManager {
         };
         let state = run_blocking(move || SupervisorState::load(&settings));
         state.await.map_err(ManagerError::Io)
-    }
-
-    /// Runs the next of `commands`, with its output in `supervisor.log`. Does not wait for a response.
-    async fn spawn_supervisor(&self) -> Result<(), files::Error> {
-        let data_dir = &self.settings.data_dir;
-        let path = data_dir.join("supervisor.log");
-        let open = move || {
-            let log = log::open(&path)?;
-            let log_clone = log.try_clone().map_err(io_context("share", &path))?;
-            Ok((log, log_clone))
-        };
-        let (stdout, stderr) = run_blocking(open).await?;
-        let spawn_count = self.spawn_count.fetch_add(1, Ordering::Relaxed);
-        let command = self.commands.get(spawn_count % self.commands.len().max(1));
-        let [program, arguments @ ..] = command.map_or(&[][..], Vec::as_slice) else {
-            let no_command = io::Error::other("no command is configured");
-            return Err(io_context("start a supervisor in", data_dir)(no_command));
-        };
-        let mut command = Command::new(program);
-        command
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(stdout)
-            .stderr(stderr)
-            .kill_on_drop(false);
-        // The child is not awaited. Tokio reaps it if it exits before the daemon does.
-        command
-            .spawn()
-            .map(drop)
-            .map_err(io_context("start", program.as_ref()))
     }
 
     async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, ManagerError> {
