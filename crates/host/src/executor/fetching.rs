@@ -45,6 +45,18 @@ impl Executor {
         }
     }
 
+    /// Stores the release repository's root metadata, which lists the keys that may sign releases, as soon
+    /// as the Raft log has any. From then on, the host accepts new root metadata from the log only if the
+    /// stored root's keys have signed it.
+    pub(super) async fn pin_root(&self) {
+        let (repository, _) = self.link.repository();
+        if let Some(repository) = &repository
+            && let Err(error) = self.paths.keyring.root(Some(repository)).await
+        {
+            tracing::error!(%error, "failed to pin the root metadata of the release repository");
+        }
+    }
+
     /// Starts to prefetch the release that the cluster will install next, as a low-priority background
     /// task. Does nothing if an earlier attempt is still running or began recently.
     pub(super) fn start_prefetch(&self) {

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::Executor;
-use super::process::to_identity;
+use super::probes::to_identity;
 
 const RECORD_FILE: &str = "hung-stop.json";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,9 +45,9 @@ struct HungStop {
 /// The file that stores the latest `HungStop`. A failure to write it is only logged, because a full disk
 /// must not keep a node down. Without the file, a restarted daemon merely waits for the ordinary stop
 /// timeout.
-struct Record(PathBuf);
+struct StopFile(PathBuf);
 
-impl Record {
+impl StopFile {
     /// Returns the stored stop, if its process still runs.
     async fn read(&self, boot: Digest) -> Option<HungStop> {
         let path = self.0.clone();
@@ -74,7 +74,7 @@ impl Record {
 /// Watches a hung process during its stop.
 pub(super) struct HangWatch {
     stop: HungStop,
-    record: Record,
+    record: StopFile,
     terms: KillTerms,
     data_dir: Option<PathBuf>,
     health_timeout: Millis,
@@ -100,7 +100,7 @@ impl Executor {
         let deadlines = intent.as_ref().map(|it| it.deadlines.clone());
         let deadlines = deadlines.unwrap_or_default();
         let now = BootClock::read().ok()?.now();
-        let record = Record(self.ledger.sibling(RECORD_FILE));
+        let record = StopFile(self.ledger.sibling(RECORD_FILE));
         // A healthy server also stops responding once it is asked to stop. Only the *silence* (a series
         // of probes without a response) before the first stop request therefore shows a hang. If a stop
         // is already in progress, the stored record tells whether the server was hung before it.
@@ -308,7 +308,7 @@ mod tests {
             process.signal(Signal::TERM).unwrap();
 
             let now = BootClock::read().unwrap().now();
-            let record = Record(root.path().join(RECORD_FILE));
+            let record = StopFile(root.path().join(RECORD_FILE));
             let stop = HungStop {
                 process,
                 boot: now.boot,

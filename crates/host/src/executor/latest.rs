@@ -1,10 +1,6 @@
 //! Holds the newest ledger and health probe that the executor has seen. Background tasks use them to learn
 //! which database binary the node runs, and whether that binary is about to change.
 //!
-//! The *ledger* is the host's durable record of its progress. Its `Work` tracks the node's current intent,
-//! and is *answered* once the host has a final result for the leader. An *action* is one operation on the
-//! host, such as a stop, and `Ledger::in_flight` is the action in progress.
-//!
 //! The *installed* binary is the file at the install path, which the next start runs. It can differ from
 //! the *running* binary. `Binaries::swapped` is true if the host has installed a binary and not yet started
 //! it.
@@ -37,8 +33,8 @@ impl Latest {
 
     /// Returns the binary that an unfinished update or rollback of this node will run.
     pub(crate) fn target(&self) -> Option<&Binary> {
-        let work = self.ledger.as_ref()?.work.as_ref();
-        match &work.filter(|work| !work.is_answered())?.intent.goal {
+        let work = self.work().filter(|work| !work.is_answered())?;
+        match &work.intent.goal {
             Goal::Update { target, .. } | Goal::Rollback { target, .. } => Some(target),
             _ => None,
         }
@@ -64,27 +60,16 @@ impl Latest {
     /// binary is running, and no update or rollback is in progress or expected. If several nodes share one
     /// binary file, this determines which version this node needs in that file.
     pub(crate) fn settled(&self, now_ms: u64) -> Option<Digest> {
-        let (ledger, database) = (self.ledger.as_ref()?, &self.probe.as_ref()?.database);
-        // After a failed update, the leader may order a rollback. The host expects that order for
-        // `ROLLBACK_WAIT_MS`, and also while the outbox has undelivered reports, because the leader may not
-        // have learned of the failure yet.
-        let has_just_failed = ledger.work.as_ref().is_some_and(|work| {
-            matches!(
-                work.phase,
-                Phase::Answered {
-                    answer: IntentResult::Failed { .. },
-                    ..
-                }
-            ) && (!ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS)
-        });
-        // The start lock (a removed execute permission) keeps the installed binary from starting until the
-        // data files are ready for it. A binary that is still locked has therefore not been started.
-        let is_unstarted = ledger.binaries.swapped || self.probe.as_ref()?.manager.is_start_locked;
-        // `is_left` means that the installed binary has been started, and nothing is about to replace it.
-        let is_left = self.updating_to().is_none() && !is_unstarted && !has_just_failed;
-        // `database.digest` is the running binary, and is `None` while the database is down.
-        let runs_no_other = database.digest.is_none() || database.digest == database.installed;
-        database.installed.filter(|_| is_left && runs_no_other)
+        let ledger = self.ledger.as_ref()?;
+        let probe = self.probe.as_ref()?;
+        let database = &probe.database;
+        let is_unstarted = ledger.binaries.swapped || probe.manager.is_start_locked;
+        let runs_other_binary = database.digest.is_some() && database.digest != database.installed;
+        let may_change = self.updating_to().is_some() || expects_rollback(ledger, now_ms);
+        if is_unstarted || runs_other_binary || may_change {
+            return None;
+        }
+        database.installed
     }
 
     /// Returns the running binary, if the database has reported its version.
@@ -103,4 +88,20 @@ impl Latest {
     pub(crate) fn installed(&self) -> Option<Digest> {
         self.probe.as_ref()?.database.installed
     }
+}
+
+/// Whether an update has just failed, so that the leader may still order a rollback.
+fn expects_rollback(ledger: &Ledger, now_ms: u64) -> bool {
+    let Some(work) = &ledger.work else {
+        return false;
+    };
+    let Phase::Answered {
+        answer: IntentResult::Failed { .. },
+        ..
+    } = work.phase
+    else {
+        return false;
+    };
+    // While the outbox has undelivered reports, the leader may not have learned of the failure.
+    !ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS
 }

@@ -12,7 +12,7 @@ use aegis_updates_host_os::background::run_blocking;
 use aegis_updates_host_release::{SignedRelease, release_dirs, verify_sha256};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::archive_digest;
-use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
+use aegis_updates_node::host_machine::{Failure, FailureKind};
 use anyhow::{bail, ensure};
 
 use super::Executor;
@@ -94,10 +94,7 @@ impl Executor {
 
     /// Checks that the release to roll back to still has its release directory, and that the binary in it
     /// is intact.
-    pub(super) async fn check_unpacked(
-        &self,
-        binary_digest: &Digest,
-    ) -> Result<EffectOutput, Failure> {
+    pub(super) async fn check_unpacked(&self, binary_digest: &Digest) -> Result<(), Failure> {
         let (install, digest) = (self.paths.install.clone(), *binary_digest);
         let binary_path = run_blocking(move || {
             let release = release_dirs::release_root(&digest, &install)?;
@@ -108,7 +105,7 @@ impl Executor {
             Err(error) => Err(error),
         };
         match checked {
-            Ok(()) => Ok(EffectOutput::Nothing),
+            Ok(()) => Ok(()),
             Err(error) => Err(Failure::new(
                 FailureKind::Permanent,
                 format!(

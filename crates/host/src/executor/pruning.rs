@@ -6,12 +6,13 @@
 //! - The *prepared binary* is written next to the install path before an update, ready for the swap. It
 //!   is left over if that update never reaches this node.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use aegis_updates_host_os::{MutexExt as _, run_blocking};
 use aegis_updates_host_release::{
-    BinaryError, discard_prepared, find_any_prepared, prune_binaries, release_dirs,
+    BinaryError, Prepared, discard_prepared, find_any_prepared, prune_binaries, release_dirs,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::archive_digest;
@@ -52,31 +53,44 @@ impl Executor {
     /// stored once when it is staged and again as a backup after it has run, so the disk would
     /// otherwise fill up.
     pub(super) async fn prune(&self) {
-        {
-            let mut last_pruned = self.last_pruned.locked();
-            if last_pruned.is_some_and(|at| at.elapsed() < PRUNE_INTERVAL) {
-                return;
-            }
-            *last_pruned = Some(Instant::now());
+        if !self.take_pruning_turn() {
+            return;
         }
         // An action that is using the binaries holds this lock. Pruning then waits for the next interval.
         let Ok(mut prepared_guard) = self.prepared_binary.try_lock() else {
             return;
         };
         let needed = self.needed_binaries.locked().clone();
-        if prepared_guard.is_none() {
-            // A previous daemon process may have left a prepared binary.
-            *prepared_guard = find_any_prepared(&self.paths.install).await.unwrap_or(None);
+        self.prune_prepared(&mut prepared_guard, &needed).await;
+        self.prune_stored(needed).await;
+    }
+
+    /// Returns whether pruning is due, and if so, starts the next interval.
+    fn take_pruning_turn(&self) -> bool {
+        let mut last_pruned = self.last_pruned.locked();
+        let is_due = last_pruned.is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL);
+        if is_due {
+            *last_pruned = Some(Instant::now());
         }
-        // Remove the prepared binary if no update needs it.
-        if prepared_guard
-            .take_if(|prepared| !needed.contains(&prepared.digest()))
-            .is_some()
-            && let Err(error) = discard_prepared(&self.paths.install).await
-        {
+        is_due
+    }
+
+    /// Removes the prepared binary, unless it is `needed`.
+    async fn prune_prepared(&self, prepared: &mut Option<Prepared>, needed: &BTreeSet<Digest>) {
+        if prepared.is_none() {
+            // A previous daemon process may have left one.
+            *prepared = find_any_prepared(&self.paths.install).await.unwrap_or(None);
+        }
+        let is_unused = prepared
+            .take_if(|it| !needed.contains(&it.digest()))
+            .is_some();
+        if is_unused && let Err(error) = discard_prepared(&self.paths.install).await {
             tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
-        // Prune the downloads, the backups and the unpacked release directories.
+    }
+
+    /// Removes the older downloads, backups and release directories that are not `needed`.
+    async fn prune_stored(&self, needed: BTreeSet<Digest>) {
         let mut needed_downloads = needed.clone();
         needed_downloads.extend(self.offered_digests());
         let paths = self.paths.clone();

@@ -27,7 +27,7 @@ impl Executor {
     }
 
     /// If the guard blocks a start of the database, returns the reason and what the operator can do.
-    pub(super) async fn crashed_leader_hold(&self) -> Option<String> {
+    pub(super) async fn restart_guard_refusal(&self) -> Option<String> {
         if !self.guards_starts() || self.is_known_to_run().await {
             return None;
         }

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use super::Executor;
 use super::failures::process_failure;
-use super::shared_binary::Follower;
+use super::shared_binary::SharedFile;
 use crate::helper::Job;
 
 impl Executor {
@@ -36,22 +36,26 @@ impl Executor {
     /// Checks that the changes of `prepare_service` are possible, without making them.
     pub(super) async fn check_service(&self) -> Result<(), Failure> {
         let needs = self.service_needs().await?;
-        let guard = self.needed_guard(&needs, false).await;
+        let stays_down = false;
+        let guard = self.needed_guard(&needs, stays_down).await;
         let relocation = needs.relocation.map(ServiceChange::Move);
         for change in relocation.into_iter().chain(guard) {
             self.run_job::<()>(Job::CheckService(change))
                 .await
-                .map_err(refusal)?;
+                .map_err(service_failure)?;
         }
         Ok(())
     }
 
+    /// Makes the changes before a drain, when it is not yet known whether the database must stay down.
+    pub(super) async fn prepare_service(&self) -> Result<(), Failure> {
+        self.prepare_service_for_stop(false).await
+    }
+
     /// Moves the service and adds the stop guard, if they are needed. `stays_down` is set if the plan needs
-    /// the manager to keep the database stopped.
-    ///
-    /// A failure to add the guard is only logged. The *start lock*, which removes the binary's execute
-    /// permission, still keeps the database down.
-    pub(super) async fn prepare_service(&self, stays_down: bool) -> Result<(), Failure> {
+    /// the manager to keep the database stopped. A failure to add the guard is only logged, because the
+    /// start lock still keeps the database down.
+    pub(super) async fn prepare_service_for_stop(&self, stays_down: bool) -> Result<(), Failure> {
         self.relocate().await?;
         let _lock = self.service_lock.lock().await;
         let needs = self.service_needs().await?;
@@ -63,25 +67,22 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns the stop guard if the service lacks one and this restart needs it. It is needed in three
-    /// cases:
-    ///
-    /// - The plan keeps the database down (`stays_down`).
-    /// - The process manager, and not a signal from the daemon, stops the database.
-    /// - The data checks may keep the database down to copy or restore its files. They run for Aegis, and
-    ///   for any other database unless it is known to have no API for counting its records.
-    ///
-    /// A host without data checks (`protector`) has no root helper, so it cannot add a guard.
+    /// Returns the stop guard if the service lacks one and this restart needs it.
     async fn needed_guard(&self, needs: &ServiceNeeds, stays_down: bool) -> Option<ServiceChange> {
-        let guard = needs
-            .stop_guard
-            .clone()
-            .filter(|_| self.protector.is_some())?;
-        let is_needed = stays_down
-            || needs.stops_through_manager
-            || self.adapter.as_aegis().is_ok()
-            || self.adapter.is_countable().await != Some(false);
-        is_needed.then_some(guard)
+        // Only a host with a protector has a root helper to add the guard.
+        if self.protector.is_none() || needs.stop_guard.is_none() {
+            return None;
+        }
+        if stays_down || needs.stops_through_manager || self.may_check_data().await {
+            return needs.stop_guard.clone();
+        }
+        None
+    }
+
+    /// Whether the data checks may run, and keep the database down to copy or restore its files. They run
+    /// unless the database is known to have no API for counting its records.
+    async fn may_check_data(&self) -> bool {
+        self.adapter.as_aegis().is_ok() || self.adapter.is_countable().await != Some(false)
     }
 
     /// Makes the service start the node's private copy of the binary. Does nothing if the binary is not
@@ -100,14 +101,15 @@ impl Executor {
             // binary. Only the saved configuration lacks the move. Log that, because an error could block a
             // rollback.
             Err(why) if !needs.starts_shared => tracing::warn!(%why, "failed to save the move"),
-            moved => moved.map_err(refusal)?,
+            moved => moved.map_err(service_failure)?,
         }
         Ok(())
     }
 
     /// Returns the move, if one is needed and the manager's saved configuration lacks it.
     pub(super) async fn unsaved_move(&self, needs: &ServiceNeeds) -> Option<ServiceChange> {
-        let (relocation, install) = (needs.relocation.clone()?, self.paths.install.clone());
+        let relocation = needs.relocation.clone()?;
+        let install = self.paths.install.clone();
         run_blocking(move || {
             (!relocation.is_saved(&install)).then_some(ServiceChange::Move(relocation))
         })
@@ -116,7 +118,7 @@ impl Executor {
 
     /// Marks the database as running in PM2's saved list. If an operator ran `pm2 save` while the plan kept
     /// the database stopped, PM2 would otherwise leave it down after every reboot.
-    pub(super) async fn save_start(&self) {
+    pub(super) async fn save_start_for_reboot(&self) {
         if let Some(change) = self.process.unsaved_start().await
             && let Err(why) = self.run_job::<()>(Job::ChangeService(change)).await
         {
@@ -132,7 +134,7 @@ impl Executor {
         let is_clean = self.undo_plan_changes().await;
         if is_clean == Ok(true) {
             self.has_saved_list_edit.store(false, Ordering::Relaxed);
-        } else if self.follower.is_some()
+        } else if self.shared_file.is_some()
             && let Ok(needs) = self.process.service_needs().await
         {
             let has_edit = needs.starts_shared && self.unsaved_move(&needs).await.is_none();
@@ -152,12 +154,11 @@ impl Executor {
         if let Some(change) = self.process.pending_cleanup() {
             self.change_service(change).await?;
         }
-        // `follower` tracks the nodes that share this node's binary, which may belong to other clusters. A
-        // plan in any of those clusters may replace the shared binary. Until all such plans have ended,
-        // PM2's saved list must keep naming the private copy, or a reboot could upgrade this node by
-        // accident.
-        let follower = self.follower.as_ref();
-        let is_between_plans = follower.is_none_or(Follower::is_between_plans);
+        // The nodes that share this node's binary may belong to other clusters, whose plans may replace it
+        // too. Until all such plans have ended, PM2's saved list must keep naming the private copy, or a
+        // reboot could upgrade this node by accident.
+        let shared_file = self.shared_file.as_ref();
+        let is_between_plans = shared_file.is_none_or(SharedFile::is_between_plans);
         if is_between_plans && let Some(change) = self.process.outdated_saved_entry().await {
             self.change_service(change).await?;
         }
@@ -186,7 +187,7 @@ impl Executor {
 
 /// Converts the error of a change to the service into a permanent failure. `is_own` attributes the failure
 /// to this host, and not to the release.
-fn refusal(why: DataError) -> Failure {
+fn service_failure(why: DataError) -> Failure {
     Failure {
         is_own: true,
         ..Failure::new(FailureKind::Permanent, why.to_string())

@@ -2,16 +2,12 @@
 //! environment), and lets a rollback undo it.
 //!
 //! The module `protection::settings` detects the edit, and tracks whether it has been applied. The methods
-//! here call that module at each stop, start and health probe. They do nothing if the data checks are
-//! disabled, in which case `protector` is `None`.
-//!
-//! `Work` is the host's current update or rollback. It passes its *commit point* just before the host swaps
-//! the binary or stops the database.
+//! here call that module at each stop, start and health probe. They do nothing without a protector.
 
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_node::edit_phase::Moment;
-use aegis_updates_node::host_machine::{Failure, HealthProbe, ManagerStatus, Phase, Work};
+use aegis_updates_node::host_machine::{Failure, ManagerStatus, Phase};
 
 use super::Executor;
 use super::failures::process_failure;
@@ -33,25 +29,23 @@ impl Executor {
     /// Tells `protection::settings` that the restarted database is healthy. If clients can reach the
     /// database by then, an applied edit becomes permanent, and a rollback no longer undoes it. Called
     /// every second.
-    ///
-    /// The probe must describe the new process, and not the old one. A probe is therefore ignored during
-    /// the `Restarting` step, or if it was taken before the work's current phase began.
     pub(super) async fn settle_settings(&self) {
-        let is_serving = {
-            let latest = self.latest.borrow();
-            let is_restarted = |(work, probe): (&Work, &HealthProbe)| {
-                work.phase != Phase::At(Step::Restarting)
-                    && probe.at_ms > work.since_ms
-                    && probe.database.healthy
-            };
-            latest
-                .work()
-                .zip(latest.probe.as_ref())
-                .is_some_and(is_restarted)
-        };
-        if let Some(protector) = self.protector.as_ref().filter(|_| is_serving) {
+        if self.is_healthy_after_restart()
+            && let Some(protector) = &self.protector
+        {
             protector.settings.settle().await;
         }
+    }
+
+    /// Whether the latest probe is healthy, and describes the new process instead of the old one.
+    fn is_healthy_after_restart(&self) -> bool {
+        let latest = self.latest.borrow();
+        let (Some(work), Some(probe)) = (latest.work(), &latest.probe) else {
+            return false;
+        };
+        let is_restarting = work.phase == Phase::At(Step::Restarting);
+        let is_from_current_phase = probe.at_ms > work.since_ms;
+        !is_restarting && is_from_current_phase && probe.database.healthy
     }
 
     /// Adds a description of the edit to a probe's `status`, while the edit may explain a failure. If the
@@ -79,9 +73,9 @@ impl Executor {
 
     /// Removes the edited values, which may be secrets, from the database's output.
     pub(super) fn redact(&self, text: String) -> String {
-        self.protector
-            .as_ref()
-            .map(|it| it.settings.redact(&text))
-            .unwrap_or(text)
+        match &self.protector {
+            Some(protector) => protector.settings.redact(&text),
+            None => text,
+        }
     }
 }

@@ -90,7 +90,8 @@ impl Replacement {
         if matches!(self.part, Part::Prepare | Part::Commit(None)) {
             check_unpackaged(&self.path)?;
         }
-        let (source, parent) = (open(&self.source)?, files::parent(&self.path));
+        let source = open(&self.source)?;
+        let parent = files::parent(&self.path);
         let directory = File::open(parent.join("."))?;
         // All further access goes through the open directory, so renaming a parent cannot redirect
         // it.
@@ -133,13 +134,16 @@ impl Replacement {
         let identity = |it: &Path| Some(FileIdentity::from_metadata(&it.symlink_metadata().ok()?));
         let is_unchanged =
             |prepared: Prepared| [path, temporary].map(identity) == prepared.map(Some);
-        let prepared = match self.part {
-            Part::Discard => return Ok(fs::remove_file(temporary).map(|()| None)?),
-            Part::Commit(Some(prepared)) if is_unchanged(prepared) => Some(prepared),
-            Part::Commit(_) => self.write(source, temporary, path)?,
+        let needs_rename = match self.part {
             Part::Prepare => return self.write(source, temporary, path),
+            Part::Discard => {
+                fs::remove_file(temporary)?;
+                return Ok(None);
+            }
+            Part::Commit(Some(prepared)) if is_unchanged(prepared) => true,
+            Part::Commit(_) => self.write(source, temporary, path)?.is_some(),
         };
-        if prepared.is_some() {
+        if needs_rename {
             fs::rename(temporary, path)?;
             fail_point("shared.renamed");
         }
@@ -167,10 +171,10 @@ impl Replacement {
         copy_attributes(&old, &new, &self.path)?;
         new.sync_all()?;
         fail_point("shared.synced");
-        let (digest, after) = digest_with_identity(&new)?;
-        let after = after
-            .filter(|_| digest == self.target)
-            .ok_or(Error::Damaged)?;
+        let after = match digest_with_identity(&new)? {
+            (digest, Some(identity)) if digest == self.target => identity,
+            _ => return Err(Error::Damaged),
+        };
         if FileIdentity::from_metadata(&path.symlink_metadata()?) != before {
             return Err(Error::Changed);
         }
@@ -181,11 +185,12 @@ impl Replacement {
 /// Gives `new` the owner, mode and extended attributes of `old`, as far as the current user may.
 fn copy_attributes(old: &File, new: &File, path: &Path) -> io::Result<()> {
     let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
-    let has = |name| rustix::fs::fgetxattr(old, name, &mut [0; 0][..]).is_ok();
+    let has_attribute = |name| rustix::fs::fgetxattr(old, name, &mut [0; 0][..]).is_ok();
     // `preserve_attributes` fails if it cannot keep an attribute. Root and the file's owner always use it.
     // Any other user must use it if the file has capabilities or an ACL, because the database may not start
     // without those.
-    let has_rights = has("security.capability") || has("system.posix_acl_access");
+    let has_rights =
+        has_attribute("security.capability") || has_attribute("system.posix_acl_access");
     if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
         preserve_attributes(old, new, path).map_err(io::Error::other)?;
         return Ok(());

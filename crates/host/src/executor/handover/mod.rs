@@ -131,8 +131,8 @@ impl Executor {
 
     /// Adds the node's standing and any stuck transfer to `probe`, if the database requires handovers.
     pub(super) fn with_handover(&self, mut probe: HealthProbe) -> HealthProbe {
-        if let Some((http, replication)) =
-            required_by(&self.adapter).zip(probe.replication.as_mut())
+        if let Some(http) = required_by(&self.adapter)
+            && let Some(replication) = &mut probe.replication
         {
             replication.group.handover = Some(Handover {
                 hands_back: http.hands_back(),
@@ -146,13 +146,12 @@ impl Executor {
     /// Starts `Tracker::maintain` in the background with this health sample. Does nothing if the database
     /// needs no handovers, or if a handover or an earlier `maintain` still holds the tracker's lock.
     pub(super) fn track_handover(&self, node: &NodeName, sample: &Sample) {
-        let Some(replication) = sample
-            .replication
-            .as_ref()
-            .filter(|it| it.group.handover.is_some())
-        else {
+        let Some(replication) = &sample.replication else {
             return;
         };
+        if replication.group.handover.is_none() {
+            return;
+        }
         let observed = Observed {
             name: node.to_string(),
             is_leader: sample.healthy.then_some(replication.is_leader),
@@ -235,13 +234,23 @@ impl Tracker {
             }
             return Ok(());
         }
+        self.transfer_to_successor(context, time_limit).await
+    }
+
+    /// Offers the leadership to each available peer in turn, because the database may reject one, such as a
+    /// replica's replica.
+    async fn transfer_to_successor(
+        &mut self,
+        context: &Context<'_>,
+        time_limit: Duration,
+    ) -> anyhow::Result<()> {
+        let Context { http, peers, facts } = context;
         let mut candidates = peers.clone();
         candidates.retain(|peer| !facts.unavailable.contains(&peer.name));
         let transfers = http.plan_handover(&candidates).await?;
         self.record.is_former_leader = true;
         let deadline = Instant::now() + time_limit;
         let mut reasons = Vec::new();
-        // Try each candidate in turn, because the database may reject one, such as a replica's replica.
         for transfer in transfers {
             match self.run_transfer(context, transfer, deadline).await {
                 Ok(()) => return Ok(()),
@@ -406,7 +415,10 @@ impl Tracker {
                 .await;
             self.record_outcome(&outcome).await;
         }
-        self.stuck.clone().map_or(Ok(()), |why| Err(anyhow!(why)))
+        match self.stuck.clone() {
+            Some(why) => Err(anyhow!(why)),
+            None => Ok(()),
+        }
     }
 
     /// Notes whether the transfer is stuck, and saves the record. A stuck transfer stays in the record, so

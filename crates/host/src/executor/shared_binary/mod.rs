@@ -12,19 +12,18 @@
 //!
 //! Every second, each daemon runs one *pass* (`run_pass`):
 //!
-//! 1. It exchanges reports with the other daemons that use the file. The result is the `Survey`, which
-//!    has the file's digest (`file`), the reports (`sharers`) and the binaries to which nodes are being
-//!    updated (`targets`).
+//! 1. It exchanges reports with the other daemons that use the file (`survey`).
 //! 2. If an operator has upgraded the database by hand, it overwrites the private copy with the running
 //!    binary (`private_copy`).
 //! 3. The pure function `decide` determines whether the file must change.
 //! 4. If the file must change, the daemon moves its own node. One daemon, normally that of the first node
 //!    with the highest version, is *responsible* and also replaces the file.
-//! 5. It publishes any problem for `status`.
+//! 5. It publishes any problem for `status` (`diagnosis`).
 //!
 //! An update does not wait for the next pass. The module `first_start` has the file replaced just before
 //! the new release first starts.
 
+mod diagnosis;
 mod first_start;
 mod private_copy;
 mod survey;
@@ -38,9 +37,9 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::fleet::problem::HostProblem;
-use aegis_updates_node::shared_binary::{Access, Decision, History, Sharer, decide};
+use aegis_updates_node::shared_binary::{Decision, History, Sharer, decide};
 use tokio::sync::{Mutex, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::survey::Survey;
 use super::Executor;
@@ -52,9 +51,11 @@ use crate::shared_binary::replace::{Part, Prepared, Replacement};
 
 /// How long a failed move or replacement is reported before it is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The pause between two passes while an update waits for their result.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The executor's state for the shared file. A node whose binary is not shared has none.
-pub(super) struct Follower {
+pub(super) struct SharedFile {
     /// The shared file.
     path: PathBuf,
     /// The exchange of reports with the other daemons on this host.
@@ -71,18 +72,20 @@ pub(super) struct Follower {
 struct State {
     /// This node's report to the other daemons.
     own: Sharer,
-    /// The value of `own.history` that was last written to disk, or `None` until it has been read. The
-    /// history records which binary the node's data needs (`settled`), and which node's binary the file
-    /// last held (`followed`).
-    stored: Option<History>,
+    /// The value of `own.history` that was last written to disk, or `None` until it has been read.
+    stored_history: Option<History>,
     /// When and why the last move or replacement failed.
     failure: Option<(Instant, Cause)>,
-    /// The binary that `first_start` has tried to write beside the shared file, and the resulting *prepared
-    /// file*, which is ready to be renamed over the shared file. The inner `None` means that none was
-    /// written.
-    prepared: Option<(Digest, Option<Prepared>)>,
+    preparation: Option<Preparation>,
     /// This daemon has checked whether an earlier daemon process left a prepared file behind.
     has_checked_leftover: bool,
+}
+
+/// An attempt of `first_start` to write the binary `digest` beside the shared file.
+struct Preparation {
+    digest: Digest,
+    /// The file that is ready to be renamed over the shared file. `None` if none was written.
+    file: Option<Prepared>,
 }
 
 /// What one pass has found and decided.
@@ -98,7 +101,7 @@ struct Pass<'a> {
     is_responsible: bool,
 }
 
-impl Follower {
+impl SharedFile {
     /// Returns the problem that the last pass found, for `status`.
     pub(crate) fn problem(&self) -> Option<HostProblem> {
         self.problem.borrow().as_ref().map(|problem| HostProblem {
@@ -115,40 +118,56 @@ impl Follower {
 impl Executor {
     /// Enables the passes if this node's binary is shared. `neighbors` finds the other daemons that use it.
     pub fn with_neighbors(self, neighbors: Neighbors) -> Self {
-        let follower = self.paths.install.shared().map(|path| Follower {
+        let shared_file = self.paths.install.shared().map(|path| SharedFile {
             path: path.into(),
             neighbors,
             state: Mutex::default(),
             problem: watch::Sender::default(),
             is_between_plans: watch::Sender::default(),
         });
-        Self { follower, ..self }
+        Self {
+            shared_file,
+            ..self
+        }
+    }
+
+    /// If the file is due to change, runs passes until it has changed or something has failed.
+    pub(super) async fn await_shared_file(&self) {
+        while self.sync_shared_file().await == Ok(true) {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Runs one pass. Returns true if the file was due to change and nothing has failed, so that
     /// another pass is worthwhile.
-    pub(super) async fn follow_shared(&self) -> Result<bool, DataError> {
-        let Some(follower) = &self.follower else {
+    pub(super) async fn sync_shared_file(&self) -> Result<bool, DataError> {
+        let Some(shared_file) = &self.shared_file else {
             return Ok(false);
         };
-        self.run_pass(follower, &mut *follower.state.lock().await)
+        self.run_pass(shared_file, &mut *shared_file.state.lock().await)
             .await
     }
 
-    /// Runs the five steps that the module's header lists. The result is that of `follow_shared`.
-    async fn run_pass(&self, follower: &Follower, state: &mut State) -> Result<bool, DataError> {
+    /// Runs the five steps that the module's header lists. The result is that of `sync_shared_file`.
+    async fn run_pass(
+        &self,
+        shared_file: &SharedFile,
+        state: &mut State,
+    ) -> Result<bool, DataError> {
         let latest = self.latest.borrow().clone();
         let Some(node) = latest.ledger.as_ref().map(|ledger| &ledger.node) else {
             return Ok(false);
         };
-        let Some(survey) = self.survey(follower, state, node, &latest).await? else {
+        let Some(survey) = self.survey(shared_file, state, node, &latest).await? else {
             // The shared file is missing. Nothing can be started from it, so there is no problem to
             // report.
-            follower.problem.send_replace(None);
-            follower.is_between_plans.send_replace(false);
+            shared_file.problem.send_replace(None);
+            shared_file.is_between_plans.send_replace(false);
             return Ok(false);
         };
-        follower.is_between_plans.send_replace(!survey.has_plan());
+        shared_file
+            .is_between_plans
+            .send_replace(!survey.has_plan());
         let refreshed = self.refresh_copy(&state.own.history).await;
 
         let decision = self.decide_shared(&survey);
@@ -168,18 +187,21 @@ impl Executor {
             .failure
             .take_if(|(at, _)| !pass.must_move || at.elapsed() >= RETRY_DELAY);
         if state.failure.is_none() {
-            self.move_and_replace(follower, state, &pass).await?;
+            self.move_and_replace(shared_file, state, &pass).await?;
         }
 
         let file_problem = self.find_problem(state, &pass).await;
         let copy_problem = refreshed.clone().ok().flatten();
-        follower.problem.send_replace(copy_problem.or(file_problem));
+        shared_file
+            .problem
+            .send_replace(copy_problem.or(file_problem));
         // No replacement is coming, so a prepared file has no use.
         if !pass.must_move {
-            self.discard_prepared(&follower.path, state, pass.survey.file)
+            self.discard_prepared(&shared_file.path, state, pass.survey.file)
                 .await;
         }
-        refreshed.map(|_| is_due && state.failure.is_none())
+        refreshed?;
+        Ok(is_due && state.failure.is_none())
     }
 
     /// Decides whether the file must change. `decide` never puts a quarantined release into the file.
@@ -194,7 +216,7 @@ impl Executor {
     /// returned as an error.
     async fn move_and_replace(
         &self,
-        follower: &Follower,
+        shared_file: &SharedFile,
         state: &mut State,
         pass: &Pass<'_>,
     ) -> Result<(), DataError> {
@@ -202,101 +224,37 @@ impl Executor {
         // If the node has moved and is being updated, do not verify the move again. The update verifies it,
         // and a second query of the process manager would slow the update down.
         let is_left_to_update = had_moved && state.own.updating_to.is_some();
-        let mut result = if pass.must_move && !is_left_to_update {
-            self.move_to_private_copy(pass.latest, pass.survey.has_plan())
-                .await
-        } else {
-            Ok(())
-        };
+        let mut result = Ok(());
+        if pass.must_move && !is_left_to_update {
+            result = self
+                .move_to_private_copy(pass.latest, pass.survey.has_plan())
+                .await;
+        }
         state.own.has_moved = pass.must_move && result.is_ok();
         if state.own.has_moved && !had_moved {
             // Publish the move at once, because another node's update may be waiting for it.
-            self.survey(follower, state, pass.node, pass.latest).await?;
+            self.survey(shared_file, state, pass.node, pass.latest)
+                .await?;
         }
         if let Decision::Replace(binary) = &pass.decision
             && pass.is_responsible
             && result.is_ok()
         {
-            let prepared = match state.prepared.take() {
-                Some((digest, prepared)) if digest == binary.digest => prepared,
+            let prepared = match state.preparation.take() {
+                Some(preparation) if preparation.digest == binary.digest => preparation.file,
                 _ => None,
             };
             let part = Part::Commit(prepared);
-            let replaced = self.replace_shared(&follower.path, &pass.survey, binary.digest, part);
+            let replaced =
+                self.replace_shared(&shared_file.path, &pass.survey, binary.digest, part);
             result = replaced.await.map(drop);
         }
         state.failure = result.err().map(|cause| (Instant::now(), cause));
         Ok(())
     }
 
-    /// Returns the problem with the shared file that `status` should show, if any. The checks run in order
-    /// of importance.
-    async fn find_problem(&self, state: &State, pass: &Pass<'_>) -> Option<Problem> {
-        let (own, survey) = (&state.own, &pass.survey);
-        if self.is_overridden(own, pass).await {
-            return Some(Problem::Overridden);
-        }
-        // The file may still hold a binary from which this node has been rolled back. That happens if
-        // another node's daemon does not respond, because `decide` waits for its report. It also happens if
-        // other nodes (the `holders`) still need that binary.
-        if let Some(node) = own.awaits_report_of(survey.file, &survey.sharers) {
-            return Some(Problem::AwaitsDaemon(node.clone()));
-        }
-        let holders = own.held_back_by(survey.file, &survey.sharers);
-        if let Some(binary) = &own.history.settled
-            && !holders.is_empty()
-        {
-            return Some(Problem::HeldBack {
-                nodes: holders.iter().map(ToString::to_string).collect(),
-                version: binary.version.clone(),
-                source: self.paths.install.program().into(),
-            });
-        }
-        // Otherwise, the file may lack the highest version. Either `decide` has found an obstacle to the
-        // replacement (`Decision::Report`), or the last move or replacement has failed.
-        let cause = match &pass.decision {
-            Decision::Report(_, obstacle) => pass
-                .is_responsible
-                .then(|| Cause::Obstacle(obstacle.clone())),
-            _ => state.failure.clone().map(|(_, cause)| cause),
-        }?;
-        let (binary, node) = survey.highest()?;
-        // An update to another binary may still correct the file.
-        if survey.targets().any(|target| target != binary.digest) {
-            return None;
-        }
-        let source = survey.find_copy(binary.digest, &self.paths);
-        Some(Problem::Differs {
-            version: binary.version.clone(),
-            source: source.unwrap_or(node.install_path.clone()),
-            cause,
-        })
-    }
-
-    /// Whether an operator has overwritten the shared file to upgrade this node, but the node ignores that
-    /// file because it starts its private copy. The sign is a file whose binary differs from the private
-    /// copy and is unknown to the cluster, while no update or replacement is under way.
-    async fn is_overridden(&self, own: &Sharer, pass: &Pass<'_>) -> bool {
-        let file = pass.survey.file;
-        let is_known_content = own
-            .history
-            .followed
-            .as_ref()
-            .is_some_and(|it| it.digest == file);
-        // A systemd unit may name the file through a link such as `current/bin/db`. The file then belongs
-        // to one release's directory, and is expected to keep that release's binary after the node is
-        // updated.
-        let is_meant_to_differ = is_known_content && own.access == Access::CoveredBehindLink;
-        pass.decision == Decision::Keep
-            && !is_meant_to_differ
-            && pass.latest.installed().is_some_and(|it| it != file)
-            && pass.survey.targets().next().is_none()
-            && self.link.version_of(file).is_none()
-            && self.needs().await.is_ok_and(|it| !it.starts_shared)
-    }
-
     /// Asks the process manager which file it would start, and what a move would have to change.
-    async fn needs(&self) -> Result<ServiceNeeds, DataError> {
+    async fn query_service(&self) -> Result<ServiceNeeds, DataError> {
         let needs = self.process.service_needs().await;
         needs.map_err(|error| DataError::failed(error.to_string()))
     }
@@ -304,7 +262,7 @@ impl Executor {
     /// Makes the process manager's saved configuration name the private copy, if that is needed.
     async fn move_to_private_copy(&self, latest: &Latest, has_plan: bool) -> Result<(), Cause> {
         let _lock = self.service_lock.lock().await;
-        let needs = self.needs().await.map_err(Cause::NotMoved)?;
+        let needs = self.query_service().await.map_err(Cause::NotMoved)?;
         let Some(change) = self.unsaved_move(&needs).await else {
             return Ok(());
         };

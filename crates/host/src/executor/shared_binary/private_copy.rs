@@ -36,11 +36,10 @@ impl Executor {
         self.latest.send_modify(|it| it.probe = Some(probe.clone()));
         let (running, installed) = (probe.database.digest, probe.database.installed);
         let runs_other_binary = running.is_some() && running != installed;
-        // `follower` is set only if the node was started from a shared file.
-        if self.follower.is_some() && runs_other_binary && self.latest.borrow().is_idle() {
-            // `follow_shared` calls `refresh_copy`. Its error can be ignored here, because a periodic
+        if self.shared_file.is_some() && runs_other_binary && self.latest.borrow().is_idle() {
+            // `sync_shared_file` calls `refresh_copy`. Its error can be ignored here, because a periodic
             // task repeats the call every second and logs any failure.
-            let _ = timeout(REFRESH_WAIT, self.follow_shared()).await;
+            let _ = timeout(REFRESH_WAIT, self.sync_shared_file()).await;
             probe.database.installed = self.installed().await.unwrap_or(installed);
             self.latest.send_modify(|it| it.probe = Some(probe.clone()));
         }
@@ -80,7 +79,7 @@ impl Executor {
         // wrapper script that was started earlier still restarts the database from the shared file.
         let shared = self.paths.install.shared();
         let runs_shared_file = shared.is_some_and(|it| proc::executes(pid, it));
-        if !runs_shared_file && !self.needs().await?.starts_shared {
+        if !runs_shared_file && !self.query_service().await?.starts_shared {
             return Ok(None);
         }
         // The cluster knows the version of the private copy only if a plan has installed that copy.

@@ -20,7 +20,7 @@ use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_node::shared_binary::{History, Sharer, highest};
 
-use super::{Follower, State};
+use super::{SharedFile, State};
 use crate::executor::latest::Latest;
 use crate::executor::{Executor, HostPaths};
 use crate::shared_binary::{Neighbor, servers};
@@ -83,45 +83,40 @@ impl Survey {
     /// shared file has held the same content before.
     pub(super) fn find_copy(&self, digest: Digest, paths: &HostPaths) -> Option<PathBuf> {
         let was_held = self.reports().any(|it| it.history.held.contains(&digest));
-        let directories = [&paths.artifacts]
-            .into_iter()
-            .chain(was_held.then_some(&paths.backups));
-        directories
-            .map(|it| it.join(digest.to_string()))
-            .find(|path| path.exists())
+        let mut copies = vec![paths.artifacts.join(digest.to_string())];
+        if was_held {
+            copies.push(paths.backups.join(digest.to_string()));
+        }
+        copies.into_iter().find(|path| path.exists())
     }
 }
 
 impl Executor {
     /// Updates and publishes this node's report, reads the other nodes' reports, and stores the history
     /// if it has changed. Returns `None` if the shared file cannot be read.
-    ///
-    /// `follower` has the shared file's path and finds the nodes that use it. `state` keeps this node's
-    /// report between calls, and `latest` has the host's latest probe and ledger.
     pub(super) async fn survey(
         &self,
-        follower: &Follower,
+        shared_file: &SharedFile,
         state: &mut State,
         node: &NodeName,
         latest: &Latest,
     ) -> Result<Option<Survey>, DataError> {
-        let (path, digests) = (follower.path.clone(), self.digests.clone());
+        let (path, digests) = (shared_file.path.clone(), self.digests.clone());
         let Ok(file) = run_blocking(move || digests.hash_path(&path)).await else {
             return Ok(None);
         };
         let history_path = self.ledger.sibling(HISTORY_FILE);
-        if state.stored.is_none() {
+        if state.stored_history.is_none() {
             let version = self.link.version_of(file);
             state.own.history = load_history(history_path.clone(), file, version).await?;
-            // `stored` is the history as last written. An empty one makes this call write the loaded
-            // history, unless that is empty too.
-            state.stored = Some(History::default());
+            // An empty value makes this call write the loaded history, unless that is empty too.
+            state.stored_history = Some(History::default());
         }
         let mut own = self.next_report(&state.own, node, file, latest);
 
-        let (path, digests) = (follower.path.clone(), self.digests.clone());
-        let (neighbors, node) = (follower.neighbors.clone(), node.clone());
-        let stored = state.stored.clone();
+        let (path, digests) = (shared_file.path.clone(), self.digests.clone());
+        let (neighbors, node) = (shared_file.neighbors.clone(), node.clone());
+        let stored = state.stored_history.clone();
         let exchange_reports = move || {
             let mut members = neighbors();
             let is_run_by_other = is_used_by_non_member(&path, file, &members, &digests);
@@ -142,7 +137,7 @@ impl Executor {
             Ok((own, survey))
         };
         let (own, survey) = run_blocking(exchange_reports).await.map_err(io_failure)?;
-        state.stored = Some(own.history.clone());
+        state.stored_history = Some(own.history.clone());
         state.own = own;
         Ok(Some(survey))
     }
@@ -164,8 +159,12 @@ impl Executor {
         // hold this node's previous settled binary, which `settle` is about to overwrite in the history. So
         // call `follow` first, or the content would later look like a binary that an operator had put
         // there.
-        own.history
-            .follow(file, false, &[(node.clone(), Some(previous.clone()))]);
+        let is_run_by_other = false;
+        own.history.follow(
+            file,
+            is_run_by_other,
+            &[(node.clone(), Some(previous.clone()))],
+        );
         if let Some(digest) = latest.settled(since_boot_ms()) {
             let version = latest.running().map(|it| it.version);
             if let Some(version) = version.or_else(|| self.link.version_of(digest)) {

@@ -6,49 +6,38 @@
 //! receiving it. A host requests the file in *pieces*, each a range of bytes. Each receiver verifies
 //! the digest, so a member is trusted no more than an origin.
 //!
-//! `fetch` is the receiving side, and `serve_piece` is the serving side.
+//! This file is the receiving side, and `serve` is the serving side.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+mod serve;
+
+use std::path::Path;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
 use aegis_updates_host_release::{
     ArtifactSource, BinaryError, ByteCounter, Client, Downloaded, FROM_MEMBER, FetchError, Limits,
-    RELEASE_MAX, Transfer, archive, download_from, find_local,
+    Transfer, download_from, find_local,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
-use hyper::body::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::serve::DownloadGuard;
+pub use self::serve::{OFFSET_PAST_END, serve_piece};
 use crate::cluster_link::{ClusterLink, Piece};
 
 /// This module logs under the path of the `host-release` module that downloads from origins, so that one
 /// log filter selects all downloads.
 const LOG_TARGET: &str = "aegis_updates_host_release::binary::fetch::peer_fetch";
 
-/// The maximum size of one piece. It is small, so that encrypting a piece for TLS does not delay a Raft
-/// heartbeat.
-const PIECE_MAX: usize = 256 << 10;
-/// How long a request waits for more bytes to arrive before it gets an empty piece.
-const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a member to start its own download before trying another source.
 const FIRST_PIECE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a member has to report whether it has a binary. An unresponsive member is skipped.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_QUERIES: usize = 32;
-/// An offset past the end of any release. The piece at this offset has no bytes, and its `size`
-/// shows whether the member has the complete file.
-pub const OFFSET_PAST_END: u64 = RELEASE_MAX;
 
 /// The file that a host fetches, identified by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,32 +65,6 @@ impl FetchTarget {
     }
 }
 
-/// This process's active downloads, by destination path. A download writes to a `.part` file until it
-/// is complete. That file alone does not show whether more bytes will arrive, because a crash may have
-/// left it behind.
-static ACTIVE_DOWNLOADS: Mutex<BTreeMap<PathBuf, FetchTarget>> = Mutex::new(BTreeMap::new());
-
-/// Registers a download as active until it is dropped.
-struct DownloadGuard(PathBuf);
-
-impl DownloadGuard {
-    fn register(directory: &Path, target: FetchTarget) -> Self {
-        let path = directory.join(target.digest().to_string());
-        with_active_downloads(|downloads| downloads.insert(path.clone(), target));
-        Self(path)
-    }
-}
-
-impl Drop for DownloadGuard {
-    fn drop(&mut self) {
-        with_active_downloads(|downloads| downloads.remove(&self.0));
-    }
-}
-
-fn with_active_downloads<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, FetchTarget>) -> T) -> T {
-    act(&mut ACTIVE_DOWNLOADS.locked())
-}
-
 /// Fetches a file into `directory`. Tries this node's parent in the tree first. If the parent fails, the
 /// tree is rebuilt without it, and the new parent is tried. Once this node has no parent, it tries any
 /// other member that has the complete file, and finally the origin at `url`.
@@ -116,11 +79,16 @@ pub async fn fetch(
     let _guard = DownloadGuard::register(directory, target);
     let expected = target.digest();
     let end = Instant::now() + limits.deadline;
-    // Give a member only part of the remaining time, so that a slow or malicious member leaves time for
-    // the next source.
-    let share_of_limits = |divisor: u32| Limits {
-        deadline: end.saturating_duration_since(Instant::now()) / divisor,
+    let remaining_limits = || Limits {
+        deadline: end.saturating_duration_since(Instant::now()),
         ..limits.clone()
+    };
+    // A member gets only half of the remaining time, so that a slow or malicious one leaves time for the
+    // next source.
+    let member_limits = || {
+        let mut limits = remaining_limits();
+        limits.deadline /= 2;
+        limits
     };
     let mut excluded = Vec::new();
     while let Some(name) = link.choose_source_peer(&excluded) {
@@ -129,8 +97,7 @@ pub async fn fetch(
             name: &name,
             digest: *expected,
         };
-        // A member gets half of the remaining time. The origin, the last source, gets all of it.
-        match download_from(&member, directory, expected, &share_of_limits(2)).await {
+        match download_from(&member, directory, expected, &member_limits()).await {
             Err(error) if !is_local_error(&error) => {
                 tracing::warn!(target: LOG_TARGET, member = %name, %error, "failed to fetch the release from a member; trying another source");
                 excluded.push(name);
@@ -141,7 +108,7 @@ pub async fn fetch(
     // This node has no parent left in the tree. It still prefers any member that has the complete file,
     // because this host may be unable to reach the origin.
     if let Some(downloaded) =
-        fetch_from_any_member(link, &excluded, directory, expected, &share_of_limits(2)).await?
+        fetch_from_any_member(link, &excluded, directory, expected, &member_limits()).await?
     {
         return Ok(downloaded);
     }
@@ -149,7 +116,7 @@ pub async fn fetch(
     // Download from the origin, unless `url` stands for a file that an operator uploaded to a member. Only
     // members have such a file, so no source is left.
     if origin.upload_node().is_none() {
-        return download_from(&origin, directory, expected, &share_of_limits(1)).await;
+        return download_from(&origin, directory, expected, &remaining_limits()).await;
     }
     Err(BinaryError::Origin {
         url: url.to_owned(),
@@ -227,60 +194,6 @@ fn is_local_error(error: &BinaryError) -> bool {
         error,
         BinaryError::Staging(_) | BinaryError::NoSpace(_) | BinaryError::Busy { .. }
     )
-}
-
-/// Serves a piece of the file with this digest, starting at `offset`. Returns `None` if the file is
-/// neither present nor being downloaded.
-///
-/// `directories` are the directory of downloads and the directory of saved previous binaries, in that
-/// order. Only the first can hold an incomplete file.
-pub async fn serve_piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
-    let complete = directories.map(|directory| directory.join(digest.to_string()));
-    let part = files::sibling_path(&complete[0], ".", ".part");
-    let end = Instant::now() + LONG_POLL_TIMEOUT;
-    // Long poll: wait until more bytes arrive, the file is complete or the timeout passes.
-    loop {
-        let active = with_active_downloads(|downloads| downloads.get(&complete[0]).copied());
-        let (complete, part) = (complete.clone(), part.clone());
-        let available =
-            run_blocking(move || read_available(&complete, &part, active, offset)).await?;
-        let is_ready =
-            !available.bytes.is_empty() || available.size.is_some() || offset >= OFFSET_PAST_END;
-        if is_ready || Instant::now() >= end {
-            return Some(available);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Reads from the complete file if there is one, and otherwise from the active download. Blocking.
-fn read_available(
-    complete: &[PathBuf],
-    part: &Path,
-    active: Option<FetchTarget>,
-    offset: u64,
-) -> Option<Piece> {
-    if let Some(file) = complete.iter().find_map(|path| File::open(path).ok()) {
-        let size = file.metadata().ok()?.len();
-        let bytes = read(&file, offset)?;
-        let size = Some(size);
-        return Some(Piece { bytes, size });
-    }
-    let wants_binary = matches!(active?, FetchTarget::Binary(_));
-    // The download may not have created its file yet.
-    let bytes = match File::open(part) {
-        // Do not serve an archive's bytes to a member that wants the binary inside it.
-        Ok(file) if !(wants_binary && archive::is_archive(&file)) => read(&file, offset)?,
-        _ => Bytes::new(),
-    };
-    Some(Piece { bytes, size: None })
-}
-
-fn read(file: &File, offset: u64) -> Option<Bytes> {
-    let mut bytes = vec![0; PIECE_MAX];
-    let read = file.read_at(&mut bytes, offset).ok()?;
-    bytes.truncate(read);
-    Some(bytes.into())
 }
 
 /// Fetches a file from another member, piece by piece.
@@ -367,28 +280,5 @@ mod tests {
             let children = parents.iter().filter(|parent| **parent == Some(name));
             assert!(children.count() <= 2);
         }
-    }
-
-    #[tokio::test]
-    async fn pieces_come_from_complete_file_or_active_download() {
-        let (staged, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let directories = [staged.path(), backups.path()];
-        let digest = Digest::of(b"whole");
-        let complete = backups.path().join(digest.to_string());
-        assert_eq!(serve_piece(directories, digest, 0).await, None);
-        let path = staged.path().join(digest.to_string());
-        std::fs::write(files::sibling_path(&path, ".", ".part"), "wh").unwrap();
-        assert_eq!(
-            serve_piece(directories, digest, 0).await,
-            None,
-            "a partial file without an active download should not be served"
-        );
-        let active = DownloadGuard::register(staged.path(), FetchTarget::Binary(digest));
-        let served = serve_piece(directories, digest, 1).await.unwrap();
-        assert_eq!((&served.bytes[..], served.size), (&b"h"[..], None));
-        drop(active);
-        std::fs::write(complete, "whole").unwrap();
-        let served = serve_piece(directories, digest, 2).await.unwrap();
-        assert_eq!((&served.bytes[..], served.size), (&b"ole"[..], Some(5)));
     }
 }

@@ -5,9 +5,8 @@
 //! remembers the last process and its result, so several callers can ask for the hook without
 //! running it twice.
 //!
-//! During a restart, firewall rules keep clients from the database, and may block the hook too. While those
-//! rules are in place, the executor runs the hook in the background, and collects the result later with
-//! `finish_after_start`.
+//! The fence may block the hook like any other client. The executor then runs the hook in the background,
+//! and collects the result later with `finish_after_start`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use aegis_updates_node::host_machine::{Failure, FailureKind, HealthProbe, Ledger
 use tokio::time::{Instant, sleep};
 
 use super::HookRunner;
+use crate::executor::probes::to_identity;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -29,40 +29,48 @@ pub(super) struct AfterStart {
     is_done: bool,
 }
 
+/// How often to run a hook that has already failed for the same process.
+#[derive(PartialEq, Eq)]
+enum AfterFailure {
+    KeepRetrying,
+    TryOnce,
+}
+
 impl HookRunner {
     /// Runs the hook for a process that has just started, and retries it for up to `time_limit`. Does
     /// nothing if the hook has already succeeded for that process.
-    pub(super) async fn on_started(
+    pub(crate) async fn on_started(
         &self,
         process: ProcessIdentity,
         time_limit: Duration,
     ) -> Result<(), Failure> {
-        self.run_after_start(process, time_limit, true).await
+        self.run_after_start(process, time_limit, AfterFailure::KeepRetrying)
+            .await
     }
 
     /// Waits for the hook that is running in the background, and returns its result. If that hook has
     /// failed, the firewall rules may have been the cause, so it gets one more attempt. If the hook has not
     /// run for `process` at all, this behaves like `on_started`.
-    pub(super) async fn finish_after_start(
+    pub(crate) async fn finish_after_start(
         &self,
         process: ProcessIdentity,
         time_limit: Duration,
     ) -> Result<(), Failure> {
-        self.run_after_start(process, time_limit, false).await
+        self.run_after_start(process, time_limit, AfterFailure::TryOnce)
+            .await
     }
 
     /// Whether the hook is running. `last_started` is locked for exactly that time.
-    pub(super) fn is_after_start_running(&self) -> bool {
+    pub(crate) fn is_after_start_running(&self) -> bool {
         self.last_started.try_lock().is_err()
     }
 
-    /// Runs the hook until it succeeds, `time_limit` passes or the process exits. If the hook has already
-    /// failed for this process and `always_retries` is false, the hook gets only one attempt.
+    /// Runs the hook until it succeeds, `time_limit` passes or the process exits.
     async fn run_after_start(
         &self,
         process: ProcessIdentity,
         time_limit: Duration,
-        always_retries: bool,
+        after_failure: AfterFailure,
     ) -> Result<(), Failure> {
         let done = Some(AfterStart {
             process,
@@ -76,7 +84,8 @@ impl HookRunner {
         if *last == done {
             return Ok(());
         }
-        let retries = always_retries || *last != unfinished;
+        let has_failed = *last == unfinished;
+        let retries = !has_failed || after_failure == AfterFailure::KeepRetrying;
         *last = unfinished;
         // Stop waiting for the hook once the process has exited. Otherwise, if a new release crashed, this
         // call would keep `last_started` locked, and delay the hook for the process that the rollback
@@ -133,26 +142,24 @@ impl HookRunner {
         }
         Ok(())
     }
+
     /// Runs the hook in the background if the node is being verified and the hook has not run for its
     /// process. That happens if the daemon was killed during the restart, and the process manager started
     /// the database without the daemon.
-    pub(super) fn run_missed_after_start(self: &Arc<Self>, ledger: &Ledger, probe: &HealthProbe) {
+    pub(crate) fn run_missed_after_start(self: &Arc<Self>, ledger: &Ledger, probe: &HealthProbe) {
         let (Some(Step::Verifying), Some(work), Some(process)) =
             (ledger.step(), &ledger.work, probe.process)
         else {
             return;
         };
-        let process = ProcessIdentity {
-            pid: process.pid,
-            start_ticks: process.start_time,
-        };
+        let process = to_identity(process);
         let is_missed = self
             .last_started
             .try_lock()
             .is_ok_and(|last| process.is_running() && last.is_none_or(|it| it.process != process));
         if is_missed {
-            let (runner, time_limit) =
-                (Arc::clone(self), work.intent.deadlines.start.as_duration());
+            let runner = Arc::clone(self);
+            let time_limit = work.intent.deadlines.start.as_duration();
             tokio::spawn(async move { runner.on_started(process, time_limit).await });
         }
     }
