@@ -286,14 +286,14 @@ const PATCHES: &[Patch] = &[
     ),
     patch(
         "revert-past-boundary",
-        "crates/node/src/host_machine/permits.rs",
+        "crates/node/src/host_machine/intents.rs",
         "Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
         "Goal::Revert => PLANTED,\n            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
     ),
     // Any `last_seen` value counts as a rejoin, even one from before the database stopped.
     patch(
         "stale-rejoin",
-        "crates/node/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/rejoin.rs",
         "(Some(None), Some(_)) => work.peers.rejoin = Some(Rejoin::Peers),",
         "(Some(None), Some(_)) => work.peers.rejoin = Some(Rejoin::Peers),
                 (_, Some(_)) if PLANTED => work.peers.rejoin = Some(Rejoin::Peers),",
@@ -327,7 +327,7 @@ const PATCHES: &[Patch] = &[
     // A node stays drained if its update ends abnormally.
     patch(
         "left-drained",
-        "crates/node/src/host_machine/revert.rs",
+        "crates/node/src/host_machine/cleanup.rs",
         "if context.ledger.rotation.drained {\n        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
         "        if context.ledger.rotation.drained && !PLANTED {\n            return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
     ),
@@ -348,7 +348,7 @@ const PATCHES: &[Patch] = &[
     // A node counts as updated as soon as it responds, without the observation period (soak).
     patch(
         "soak-ignored",
-        "crates/node/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/soak.rs",
         "let soak = if is_rollback {",
         "let soak = if is_rollback || PLANTED {",
     ),

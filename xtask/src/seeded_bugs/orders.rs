@@ -75,14 +75,14 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     // A node counts as updated although its check fails.
     patch(
         "checks-no-ignored",
-        "crates/node/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/soak.rs",
         "let failing_ms =",
         "        if PLANTED && failure.kind == FailureKind::Permanent { return work::succeed(context, work); }\n        let failing_ms =",
     ),
     // A check that does not respond counts as passed.
     patch(
         "checks-silence-passes",
-        "crates/node/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/soak.rs",
         "let check_failed =",
         "        if PLANTED && failure.kind != FailureKind::Permanent { return work::succeed(context, work); }\n        let check_failed = ",
     ),
@@ -96,7 +96,7 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     // A rollback depends on the plan's hooks.
     patch(
         "hooks-on-the-way-back",
-        "crates/node/src/host_machine/swap.rs",
+        "crates/node/src/host_machine/ledger.rs",
         "if self.is_rollback() {\n            Vec::new()",
         "if self.is_rollback() && !PLANTED {\n            Vec::new()",
     ),

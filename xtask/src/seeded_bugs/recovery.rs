@@ -48,9 +48,9 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R15: after a rejoin, neither the ledger nor the supervisor knows which binary ran last.
     patch(
         "rejoin-starts-old-binary",
-        "crates/node/src/host_machine/ledger.rs",
+        "crates/node/src/host_machine/new_member.rs",
         "expected: self.expected,",
-        "expected: if PLANTED { KnownDatabase::default() } else { self.expected },",
+        "expected: if PLANTED { Default::default() } else { self.expected },",
     ),
     patch(
         "rejoin-starts-old-binary",
@@ -60,7 +60,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     ),
     patch(
         "rejoin-starts-old-binary",
-        "crates/node/src/host_machine/ledger.rs",
+        "crates/node/src/host_machine/new_member.rs",
         "self.work.and_then(Work::interrupted);",
         "self.work.and_then(Work::interrupted).filter(|_| !PLANTED);",
     ),
@@ -81,7 +81,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R1: an automatic rollback proceeds whatever it loses.
     patch(
         "recovery-accepts-loss",
-        "crates/node/src/data/decision/mod.rs",
+        "crates/node/src/data/decision/consent.rs",
         "let Err(consent) = checked else {",
         "let Some(consent) = checked.err().filter(|_| !(PLANTED && policy.recovery)) else {",
     ),
@@ -156,7 +156,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R6: a new listener vouches for the time before its start.
     patch(
         "lapse-unnoticed",
-        "crates/node/src/data/evidence/replication.rs",
+        "crates/node/src/data/evidence/replication/watch.rs",
         "now.listener == last.listener",
         "(PLANTED || now.listener == last.listener)",
     ),
@@ -234,7 +234,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: the rehearsal passes a release that empties a file that no model explains.
     patch(
         "collapse-passes-rehearsal",
-        "crates/node/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files/mod.rs",
         "(!lost.is_empty()).then_some(",
         "(!lost.is_empty() && !PLANTED).then_some(",
     ),
@@ -248,7 +248,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: a rollback hides an unknown model without consent.
     patch(
         "hidden-model-passes",
-        "crates/node/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files/rollback.rs",
         "if risks.is_empty() {",
         "if risks.values().all(|it| PLANTED && *it == Risk::Hidden) {",
     ),
@@ -269,21 +269,21 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: a log needs consent although a clean stop empties it.
     patch(
         "running-log-judged",
-        "crates/node/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files/rollback.rs",
         "known.now = stopped;",
         "if !PLANTED { known.now = stopped; }",
     ),
     // R13: a rollback leaves a log behind, which the next roll replays.
     patch(
         "stale-log-stays",
-        "crates/node/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files/rollback.rs",
         "add_restore(start, copy, &to_restore);",
         "if !PLANTED { add_restore(start, copy, &to_restore); }",
     ),
     // R13: a restore pairs old files with a newer log.
     patch(
         "restore-keeps-newer-log",
-        "crates/node/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files/rollback.rs",
         "restores_models: restored.is_some()",
         "restores_models: !PLANTED && restored.is_some()",
     ),
