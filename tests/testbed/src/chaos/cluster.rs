@@ -99,7 +99,14 @@ impl Cluster {
     }
 
     /// Sets the strategy of later calls of [`Self::roll`]. `Strategy::default()` is that of the product.
+    ///
+    /// From now on, [`Self::check`] allows every plan this strategy's `max_unavailable`, including the
+    /// plans that clients of the API create. The limit is 1 until then.
     pub fn set_strategy(&mut self, strategy: Strategy) {
+        let limit = strategy.max_unavailable as usize;
+        self.harness
+            .fleet
+            .with(|hosts| hosts.max_unavailable = limit);
         self.strategy = strategy;
     }
 
@@ -432,6 +439,18 @@ impl Drop for Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn plan_that_exceeds_the_limit_of_the_test_violates_i2() -> Result<(), Error> {
+        let mut cluster = Cluster::start(5).await?;
+        // This bypasses `set_strategy`, which would raise the checker's limit too.
+        cluster.strategy.max_unavailable = 2;
+        let plan = cluster.roll(Behaviour::Good).await?;
+        assert_eq!(cluster.wait_for_plan(plan).await?, Status::Completed);
+        let error = cluster.check().await.unwrap_err();
+        assert!(error.to_string().contains("I2"), "{error}");
+        Ok(())
+    }
 
     /// One cluster serves every case, because forming it takes seconds.
     #[tokio::test]

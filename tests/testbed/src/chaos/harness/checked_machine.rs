@@ -52,7 +52,8 @@ pub struct CheckedMachine {
 
 /// Checks the entries that the members of one round apply, and collects violations.
 pub struct LogChecker {
-    /// Whether each plan has its own strategy, instead of that of the round.
+    /// Whether each plan has its own strategy, instead of that of the round. The limit of unavailable nodes
+    /// never comes from a plan.
     pub follows_plans: bool,
     state: Mutex<CheckerState>,
     /// The model database hosts, which need to know when a node is removed.
@@ -208,12 +209,12 @@ impl LogChecker {
         }
         let plans = state.active_plans().filter(|_| self.follows_plans);
         if let Some(plan) = plans.max_by_key(|it| it.strategy.max_unavailable) {
-            checker_state
-                .journal_state
-                .strategy
-                .clone_from(&plan.strategy);
-            self.fleet
-                .with(|hosts| hosts.max_unavailable = plan.strategy.max_unavailable as usize);
+            // The limit is the test's own, so that a plan with a wrong limit cannot excuse itself.
+            let limit = self.fleet.with(|hosts| hosts.max_unavailable);
+            checker_state.journal_state.strategy = Strategy {
+                max_unavailable: u32::try_from(limit).unwrap_or(u32::MAX),
+                ..plan.strategy.clone()
+            };
         }
         checker_state.journal.extend_from_slice(facts);
         for record in facts {
