@@ -153,6 +153,12 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// changes that a restart would apply). Called for every health probe, so it must be cheap.
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus>;
 
+    /// Whether the manager itself is stopping or restarting the database on request, and is waiting for
+    /// its exit. Unlike `manager_status`, this can query the manager every few seconds.
+    fn has_stop_under_way(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     /// Returns the last `lines` lines of the database's log.
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>>;
 

@@ -295,6 +295,10 @@ impl ProcessManager for ExternalManager {
         Box::pin(self.build_manager_status())
     }
 
+    fn has_stop_under_way(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.current_status().await.is_ok_and(|it| it.is_stopping) })
+    }
+
     fn invalidate_cache(&self) {
         self.cache().status = None;
     }

@@ -12,8 +12,9 @@ use crate::other_program::OtherProgram;
 use crate::service::backend::{ServiceState, ServiceStatus};
 use crate::service::detect::{describe_move, detect_manager, serving_process};
 
-/// How long a status that reports an edit is cached. An operator is probably correcting it.
-const DRIFT_CACHE_TTL: Duration = Duration::from_secs(3);
+/// How long a status is cached if it is likely to change, as when it reports an edit that an operator is
+/// probably correcting.
+const SHORT_CACHE_TTL: Duration = Duration::from_secs(3);
 
 impl ExternalManager {
     /// Queries the manager. Fails if the service is down while the database runs elsewhere, because
@@ -60,6 +61,15 @@ impl ExternalManager {
         match cached {
             Some((_, status)) => Ok(status),
             None => self.refresh_status().await,
+        }
+    }
+
+    /// Returns a status that is at most a few seconds old.
+    pub(super) async fn current_status(&self) -> Result<ServiceStatus, Error> {
+        let cached = self.cache().status.clone();
+        match cached {
+            Some((queried_at, status)) if queried_at.elapsed() < SHORT_CACHE_TTL => Ok(status),
+            _ => self.refresh_status().await,
         }
     }
 
@@ -125,7 +135,7 @@ impl ExternalManager {
         let recent = self.cache().status.clone();
         let recent = recent.filter(|(queried_at, status)| {
             match status.drift.as_ref().or(status.unit_to_reload.as_ref()) {
-                Some(_) => queried_at.elapsed() < DRIFT_CACHE_TTL,
+                Some(_) => queried_at.elapsed() < SHORT_CACHE_TTL,
                 None => queried_at.elapsed() < self.backend.status_cache_ttl(),
             }
         });

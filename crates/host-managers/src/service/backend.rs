@@ -164,6 +164,8 @@ pub struct ServiceStatus {
     pub state: ServiceState,
     /// The service is `Stopped`, and an exit of the database alone cannot explain that.
     pub(crate) is_stop_requested: bool,
+    /// A stop or a restart has been requested, and the manager is waiting for the process to exit.
+    pub(crate) is_stopping: bool,
     /// The program that the next start executes, if known.
     pub program: Option<PathBuf>,
     /// The program and the command line in `ExecStart=`, whatever is mounted there.
@@ -214,6 +216,7 @@ impl ServiceStatus {
             request_mark: None,
             state,
             is_stop_requested: false,
+            is_stopping: false,
             auto_restart: true,
             restart_delay: Duration::ZERO,
             launch_inputs: LaunchInputs::default(),

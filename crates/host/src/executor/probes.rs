@@ -107,11 +107,23 @@ impl Executor {
     /// Returns the process manager's status, with the start lock or the cause of a recent crash added.
     async fn manager_status(&self, running: Option<ProcessIdentity>) -> ManagerStatus {
         let mut status = self.process.manager_status().await;
+        if running.is_some() {
+            // A database that is slow to exit looks like one that hangs. Only its manager can tell them
+            // apart, and a healthy database is not worth the query.
+            status.is_stop_requested =
+                self.was_unhealthy() && self.process.has_stop_under_way().await;
+        }
         status.is_start_locked = running.is_none() && self.is_start_locked().await;
         if !status.is_start_locked {
             status.failure = self.crashes.observe(self.describe_failure(), running).await;
         }
         status
+    }
+
+    /// Whether the previous probe found the database unhealthy.
+    fn was_unhealthy(&self) -> bool {
+        let latest = self.latest.borrow();
+        latest.probe.as_ref().is_some_and(|it| !it.database.healthy)
     }
 
     /// Returns why `response` does not show the health of the `running` process, if it does not. May

@@ -81,7 +81,10 @@ impl Session<'_> {
         }
         let mut files = match read_directly(&self.site.adapter, self.known_location()?).await {
             Some(files) => files,
-            None => self.file_job(FileJob::ModelFiles).await?,
+            None => self
+                .file_job(FileJob::ModelFiles)
+                .await
+                .inspect_err(|why| tracing::warn!(%why, "cannot look for torn data files"))?,
         };
         // Add the files as they were at the exit, in case the next process has overwritten a torn one
         // since.

@@ -191,9 +191,9 @@ pub struct ManagerStatus {
     /// An operator stopped the database through the manager, so the agent must not start it.
     #[serde(rename = "is_held")]
     pub stopped_by_operator: bool,
-    /// The manager shows that someone requested a stop. This is stricter than `stopped_by_operator`, which
-    /// is an inference: under some restart settings, that field is also set if the database has exited
-    /// cleanly on its own.
+    /// The manager shows that someone requested a stop, which may still be under way. This is stricter than
+    /// `stopped_by_operator`, which is an inference: under some restart settings, that field is also set if
+    /// the database has exited cleanly on its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stop_requested: bool,
     /// The manager is known to have started the process on request or at boot, and not after a crash.

@@ -76,20 +76,26 @@ pub(super) fn track(context: &mut StepContext) {
     context.ledger.requested_stop = Some(stop);
 }
 
-/// Whether the process manager shows that the database was stopped on request, and not by this daemon.
+/// Whether the process manager shows a stop that was requested, and not by this daemon. The process may
+/// still be running, because a database can take minutes to save its data or to finish open requests.
 const fn has_operator_stopped(context: &StepContext, probe: &HealthProbe) -> bool {
     // The database may also be down because of this daemon's own stop or a reboot. After either, the
     // ledger expects no process. An action that the daemon has begun but not finished (`in_flight`) may
     // be such a stop too.
     let should_run =
         context.ledger.expected.process.is_some() && context.ledger.in_flight.is_none();
-    should_run && probe.is_down() && probe.manager.is_stop_requested
+    should_run && !probe.database.healthy && probe.manager.is_stop_requested
 }
 
 /// Whether the database has not been started again. If the process manager cannot be queried, a database
 /// that is down is assumed to be still stopped.
 const fn stays_stopped(probe: &HealthProbe) -> bool {
-    probe.is_down() && (probe.manager.stopped_by_operator || probe.manager.query_error.is_some())
+    let manager = &probe.manager;
+    if probe.is_down() {
+        manager.stopped_by_operator || manager.query_error.is_some()
+    } else {
+        manager.is_stop_requested
+    }
 }
 
 /// Returns the deadlines of the plan that has started its target binary on this node. Returns `None` if the

@@ -260,6 +260,9 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         state,
         is_stop_requested: state == ServiceState::Stopped
             && (auto_restart || properties.stopped_before_exit()),
+        // A unit also deactivates after a crash or a watchdog timeout, but then it has no job.
+        is_stopping: properties.get("ActiveState") == "deactivating"
+            && !properties.get("Job").is_empty(),
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
         drift: unsafe_restart.or_else(changes),
@@ -682,6 +685,19 @@ mod tests {
             let properties = Properties::parse(&text);
             let status = service_status("aegis.service", &properties, UnitProcesses::default());
             assert_eq!(status.is_stop_requested, is_requested, "{text}");
+        }
+    }
+
+    #[test]
+    fn unit_is_stopping_only_while_it_has_a_job() {
+        for (text, is_stopping) in [
+            ("ActiveState=deactivating\nJob=12", true),
+            ("ActiveState=deactivating\nJob=", false),
+            ("ActiveState=activating\nJob=12", false),
+        ] {
+            let properties = Properties::parse(text);
+            let status = service_status("aegis.service", &properties, UnitProcesses::default());
+            assert_eq!(status.is_stopping, is_stopping, "{text}");
         }
     }
 

@@ -63,6 +63,25 @@ fn update_waits_for_the_operator_to_start_the_database() {
 }
 
 #[test]
+fn stop_that_outlasts_the_health_grace_does_not_fail_the_update() {
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    while harness.host.ledger.step() != Some(Step::Soaking) {
+        harness.run_for(250);
+    }
+    harness.unhealthy.insert(new().digest);
+    harness.manager.is_stop_requested = true;
+    harness.run_for(Harness::deadlines().verify.0 * 2);
+    assert_eq!(harness.applied.result, None);
+    assert_eq!(external_changes(&harness), 1);
+
+    harness.unhealthy.clear();
+    start(&mut harness);
+    let answer = harness.finish();
+    assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
+}
+
+#[test]
 fn stopped_node_can_be_rolled_back() {
     let mut harness = stopped_in(Step::Soaking, true);
     harness.apply_intent(rollback(true));
