@@ -328,9 +328,14 @@ write_key_in_memory() { write_records 9090; await_poll; }
 restart_twice_and_crash_twice() {
     empty_vaults
     for _ in 1 2; do each_node pm2_restart; sleep 3; within 10 status_has ^OK; done
-    each_node crash
+    crash 7001
     within 15 status_has ^OK
     expect_ok
+    # Nothing shows that the node without a data directory was still empty.
+    crash 9090
+    within 30 status_has 'may have lost data: a crash may have lost records that the host could not count'
+    acknowledge_losses
+    within 15 status_has ^OK
     crash 7001
     within 15 status_has 'restarted unexpectedly twice'
     exits_with 1 status_has 'lost data'

@@ -13,8 +13,10 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_node::data::follow_up::FollowUp;
 use aegis_updates_node::data::procedure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::data::config::DataConfig;
@@ -135,6 +137,44 @@ fn run(host: &mut ModelHost<'_>, task: &DataTask) -> Vec<Finding> {
 fn crash(host: &mut ModelHost<'_>) {
     let binary = running(host);
     host.host.data.start(binary, host.config.conduct_of(binary));
+}
+
+/// Returns the losses that the checks after an exit have put in the outbox.
+fn reported_losses(host: &ModelHost<'_>) -> Vec<LostData> {
+    let findings = host.host.data.records.crash_findings().iter();
+    let loss = |finding: &Finding| match finding {
+        Finding::Lost(lost) => Some(lost.clone()),
+        _ => None,
+    };
+    findings.filter_map(loss).collect()
+}
+
+#[test]
+fn crash_after_the_plan_is_a_possible_loss_if_the_count_is_refused() {
+    for (is_crash, expected) in [(true, vec![LostData::uncounted()]), (false, Vec::new())] {
+        with_host(DataConfig::default(), |host| {
+            run(host, &update_to("good"));
+            let keeps_following = true;
+            complete(procedure::follow_up(
+                host,
+                FollowUp::EndPlan { keeps_following },
+            ))
+            .unwrap();
+            if is_crash {
+                let binary = running(host);
+                host.host.crashes.push((host.now_ms, binary));
+            }
+            crash(host);
+            host.host.data.login_refused_until_ms = u64::MAX;
+            let is_plan_open = false;
+            complete(procedure::follow_up(
+                host,
+                FollowUp::CompareRun { is_plan_open },
+            ))
+            .unwrap();
+            assert_eq!(reported_losses(host), expected);
+        });
+    }
 }
 
 /// Makes a good update, and returns the task that restores a model from its copy.

@@ -44,3 +44,37 @@ fn only_counted_records_block_an_automatic_rollback() {
         assert_eq!(needed_consent(rehearsed), ["keys", "timeseries"]);
     });
 }
+
+/// Replaces the process, and returns the losses that the host then has to report.
+fn losses_after_exit(host: &mut ModelHost<'_>, is_crash: bool) -> Vec<LostData> {
+    if is_crash {
+        let binary = running(host);
+        host.host.crashes.push((host.now_ms, binary));
+    }
+    crash(host);
+    // A repeated step must report nothing twice.
+    for _ in 0..2 {
+        complete(procedure::catch_up(host, false)).unwrap();
+    }
+    reported_losses(host)
+}
+
+#[test]
+fn crash_of_a_node_that_was_last_seen_empty_is_a_possible_loss() {
+    for (is_crash, expected) in [(true, vec![LostData::uncounted()]), (false, Vec::new())] {
+        with_host(DataConfig::default(), |host| {
+            start_in_memory(host);
+            complete(procedure::catch_up(host, false)).unwrap();
+            put(host, "keys", 1);
+            assert_eq!(losses_after_exit(host, is_crash), expected);
+        });
+    }
+}
+
+#[test]
+fn crash_of_a_node_with_a_data_directory_needs_no_count_of_its_memory() {
+    with_host(DataConfig::default(), |host| {
+        complete(procedure::catch_up(host, false)).unwrap();
+        assert_eq!(losses_after_exit(host, true), []);
+    });
+}

@@ -125,6 +125,9 @@ pub enum LossCause {
     OutdatedExport,
     /// Tables that were level with the peers' have a gap after an outage outside a plan.
     Outage,
+    /// The database crashed, and the host has no counts to compare: the database had no data directory,
+    /// or it refused to be counted afterwards. The loss names the model `uncounted`.
+    Uncounted,
 }
 
 impl LostData {
@@ -133,6 +136,11 @@ impl LostData {
     pub fn of_gaps(gaps: &TableGaps, cause: LossCause) -> Self {
         let rows = gaps.0.values().map(|rows| rows.unsigned_abs()).sum();
         Self::new(REPLICATED_WRITES, Some(rows), cause)
+    }
+
+    /// Returns the possible loss in a crash that no count can confirm or rule out.
+    pub fn uncounted() -> Self {
+        Self::new("uncounted", None, LossCause::Uncounted)
     }
 
     pub fn new(model: &str, records: Option<u64>, cause: LossCause) -> Self {
@@ -153,7 +161,8 @@ impl LostData {
             | LossCause::Reordered
             | LossCause::Overwritten
             | LossCause::OutdatedExport
-            | LossCause::Outage => false,
+            | LossCause::Outage
+            | LossCause::Uncounted => false,
         }
     }
 
@@ -199,6 +208,9 @@ impl fmt::Display for LostData {
                 format!("a restart may have lost the changes to the {model} since its last export")
             }
             LossCause::Outage => format!("the database may have missed {amount} while it was down"),
+            LossCause::Uncounted => {
+                "a crash may have lost records that the host could not count".to_owned()
+            }
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
             LossCause::Reordered => format!(
                 "{amount} arrived out of order, so an update or a delete may have missed its row"

@@ -21,7 +21,7 @@ pub fn run(seed: u64) -> Outcome {
             machine.run("await_poll");
         }
         let after = perform(&machine, *step);
-        let harms = checker::check(script.refills_secret, *step, &after);
+        let harms = checker::check(script.refills_secret, script.in_memory, *step, &after);
         if !harms.is_empty() {
             machine.run("print_journal");
         }

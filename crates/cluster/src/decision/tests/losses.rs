@@ -93,6 +93,8 @@ fn every_message_for_a_possible_loss_says_so() {
         (Reordered, false),
         (Overwritten, false),
         (OutdatedExport, false),
+        (Outage, false),
+        (Uncounted, false),
     ] {
         let loss = LostData::new("vault", None, cause);
         assert_eq!(loss.to_string().contains(" may "), !is_certain, "{loss}");

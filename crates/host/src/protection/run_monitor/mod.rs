@@ -30,7 +30,7 @@ use self::pace::Pace;
 use self::periodic::FIRST_READING_DELAY;
 use super::Protector;
 use super::peers::peer_arguments;
-use super::runs::running_process;
+use super::runs::{running_holder, running_process};
 use super::secrets::SecretsUpkeep;
 use super::state::State;
 
@@ -101,7 +101,7 @@ impl<'a> RunMonitor<'a> {
             return Wakeup::Done;
         };
         self.watched = followed_process(&state).or(self.watched);
-        if state.was_daemon_stopped && self.watched.is_some() {
+        if state.was_daemon_stopped && has_judged_last_exit(&state) {
             // `was_daemon_stopped` means that the previous daemon shut down cleanly, so a reboot since
             // then was orderly and not a power cut. Clear the flag now that the database runs, so that it
             // cannot excuse a later power cut. If this write fails, the next pass repeats it.
@@ -266,6 +266,15 @@ async fn run_exit_step(protector: &Protector, step: FollowUp, pace: &mut Pace) {
             tracing::warn!(%why, "cannot check the data after the database's exit");
             pace.back_off(EXIT_RETRY_MIN, RETRY_MAX);
         }
+    }
+}
+
+/// Whether the host follows a live process, and has therefore dealt with the exit before it. Without a data
+/// directory no run is followed, and the holder of the secrets shows that instead.
+fn has_judged_last_exit(state: &State) -> bool {
+    match state.records.crash_watch() {
+        Some(_) => followed_process(state).is_some(),
+        None => running_holder(state.records.carry()).is_some(),
     }
 }
 

@@ -120,6 +120,11 @@ impl Holder {
         &self.volatile
     }
 
+    /// Whether the host exported and counted this process's data while systemd was stopping it.
+    pub const fn was_stopped_in_order(&self) -> bool {
+        self.at_stop.is_some()
+    }
+
     /// Whether the host has seen secrets in this process's files.
     pub const fn has_stored_secrets(&self) -> bool {
         self.written_unix_ms.is_some()

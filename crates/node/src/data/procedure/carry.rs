@@ -12,7 +12,9 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{DataError, Fence, Finding, Imported, MemoryState, SETTINGS};
+use aegis_updates_model::data::{
+    DataError, Fence, Finding, Imported, LostData, MemoryState, SETTINGS, Storage,
+};
 
 use super::host::{DataHost, Process};
 use super::step::Step;
@@ -35,6 +37,28 @@ impl<H: DataHost> Step<'_, H> {
             carry.note_unplanned_exit(memory, fence.as_ref(), &in_memory);
         }
         Ok(Some(memory))
+    }
+
+    /// Whether a holder without a data directory has exited, and was empty at its last count.
+    ///
+    /// That count is no evidence that a crash lost nothing. Clients may have written since, and Aegis
+    /// cannot count the points of unregistered metrics.
+    fn has_seemingly_empty_holder_exited(&self) -> bool {
+        let Some(holder) = self.records.carry().holder() else {
+            return false;
+        };
+        let running = self.host.run();
+        let is_alive = running.is_some_and(|run| run.is_same_as(holder.run()));
+        let seems_empty = holder.volatile().is_empty() && !holder.was_stopped_in_order();
+        self.host.layout().storage == Storage::Memory && seems_empty && !is_alive
+    }
+
+    /// Notes the holder's exit together with its possible loss, so that the loss is reported once.
+    async fn report_uncounted_crash(&mut self) -> Result<(), DataError> {
+        self.note_exit().await?;
+        let finding = Finding::Lost(LostData::uncounted());
+        self.records.record_crash_findings(vec![finding]);
+        Ok(())
     }
 
     /// Imports the export into the running process, which runs `binary`, if an import is due. If the carry
@@ -185,7 +209,16 @@ pub async fn catch_up(host: &mut impl DataHost, needs_export: bool) -> Result<()
     if step.records.carry_between_restarts().is_none() {
         return Ok(());
     }
-    let result = match step.host.observe_process().await? {
+    let process = step.host.observe_process().await?;
+    if step.has_seemingly_empty_holder_exited() {
+        // The process manager shows the cause of an exit only once it has started the next process.
+        match (process, step.host.has_crashed()) {
+            (Process::Running(_), Some(true)) => step.report_uncounted_crash().await?,
+            (Process::Running(_), Some(false)) => {}
+            (Process::Running(_), None) | (Process::Stopped { .. }, _) => return Ok(()),
+        }
+    }
+    let result = match process {
         Process::Running(binary) => step.import(binary).await,
         Process::Stopped { .. } => step.note_exit().await.map(drop),
     };

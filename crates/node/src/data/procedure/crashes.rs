@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::Run;
-use aegis_updates_model::data::{DataError, Finding, Reading, Storage};
+use aegis_updates_model::data::{DataError, Finding, LostData, Reading, Storage};
 
 use super::host::{DataHost, Process, Sampling};
 use super::step::Step;
@@ -100,11 +100,9 @@ impl<H: DataHost> Step<'_, H> {
             // retried. After the plan has ended, only a temporary error is.
             Err(_) if is_plan_open => return Ok(()),
             Err(why) if has_plan_ended && why.is_interruption() => return Ok(()),
-            // Otherwise give up: report that nothing was compared, and follow the run with an empty
-            // reading.
+            // Otherwise give up, and follow the run with an empty reading.
             Err(why) => {
-                let findings = vec![Finding::NotCompared(why)];
-                self.records.record_crash_findings(findings);
+                self.report_failed_count(why);
                 Reading::default()
             }
         };
@@ -112,6 +110,20 @@ impl<H: DataHost> Step<'_, H> {
         let reading = self.run_reading(run, binary, &counted, unix_ms);
         self.records.record_run_reading(reading);
         self.store().await
+    }
+
+    /// Reports that the new run cannot be compared with the last reading. If a crash has ended a run
+    /// that had records, nothing shows that they survived, so this also reports a possible loss.
+    fn report_failed_count(&mut self, why: DataError) {
+        let had_records = self.records.crash_watch().is_some_and(|watch| {
+            let held = watch.held();
+            held.models.keys().any(|model| held.has_records(model))
+        });
+        let mut findings = vec![Finding::NotCompared(why)];
+        if had_records && self.host.has_crashed() == Some(true) {
+            findings.push(Finding::Lost(LostData::uncounted()));
+        }
+        self.records.record_crash_findings(findings);
     }
 
     /// Records the end of the plan that restarted the node. If no rollback can use the watch's copy, it was

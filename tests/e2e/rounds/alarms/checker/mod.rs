@@ -11,6 +11,7 @@ use super::script::Step;
 
 const VAULT: &str = "vault";
 pub const SQL: &str = "sql";
+const UNCOUNTED: &str = "uncounted";
 const REPLICATED_WRITES: &str = "replicated-writes";
 /// The models that a round writes and reads back.
 pub const MODELS: [&str; 3] = [VAULT, "keys", SQL];
@@ -70,13 +71,23 @@ fn model_of(alarm: &str) -> &str {
     }
 }
 
-pub fn check(refills_secret: bool, step: Step, after: &Observation) -> Vec<(Harm, String)> {
-    // Without an export, the daemon cannot tell whether the refill has restored every secret.
-    compare(after, |port, alarm| {
-        alarm == VAULT
-            && refills_secret
-            && step.abruptly_stopped_node() == Some(port)
-            && !after.nodes[&port].acknowledged[VAULT].is_empty()
+/// `in_memory` is the port of the node without a data directory.
+pub fn check(
+    refills_secret: bool,
+    in_memory: Option<u16>,
+    step: Step,
+    after: &Observation,
+) -> Vec<(Harm, String)> {
+    compare(after, |port, alarm| match alarm {
+        // Without an export, the daemon cannot tell whether the refill has restored every secret.
+        VAULT => {
+            refills_secret
+                && step.abruptly_stopped_node() == Some(port)
+                && !after.nodes[&port].acknowledged[VAULT].is_empty()
+        }
+        // After a kill, nothing shows that a node without a data directory was still empty.
+        UNCOUNTED => step == Step::Kill(port) && in_memory == Some(port),
+        _ => false,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Harm::{self, FalseAlarm, MissedLoss, StepFailed};
-use super::{MODELS, Node, Observation, REPLICATED_WRITES, Records, SQL, VAULT};
+use super::{MODELS, Node, Observation, REPLICATED_WRITES, Records, SQL, UNCOUNTED, VAULT};
 use crate::rounds::alarms::cluster::script::{
     Event, Outage, Plan, Statement, Step as ClusterStep, Writes,
 };
@@ -103,7 +103,7 @@ impl Case {
     fn assert_finds(self, expected: &[Harm]) {
         let found = match self.cluster_step {
             Some(step) => super::check_cluster(step, &self.after),
-            None => super::check(self.refills_secret, self.step, &self.after),
+            None => super::check(self.refills_secret, Some(SECOND), self.step, &self.after),
         };
         let harms = Vec::from_iter(found.iter().map(|(harm, _)| *harm));
         assert_eq!(harms, expected, "{found:?}");
@@ -112,6 +112,23 @@ impl Case {
     #[track_caller]
     fn assert_passes(self) {
         self.assert_finds(&[]);
+    }
+}
+
+#[test]
+fn uncounted_loss_needs_a_kill_of_the_node_in_memory() {
+    after(Step::Kill(SECOND))
+        .alarm(SECOND, UNCOUNTED)
+        .assert_passes();
+    for (step, port) in [
+        (Step::Kill(FIRST), FIRST),
+        (Step::Kill(FIRST), SECOND),
+        (Step::Pm2Restart(SECOND), SECOND),
+        (Step::Reboot, SECOND),
+    ] {
+        after(step)
+            .alarm(port, UNCOUNTED)
+            .assert_finds(&[FalseAlarm]);
     }
 }
 
