@@ -95,16 +95,13 @@ impl Executor {
     async fn wait_for_requests(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         let started = Instant::now();
         let port = self.paths.port;
+        let wait_for_all = || self.wait_for_connections(time_limit, Awaited::AllClients);
         let Ok(Some(database)) = self.process.find_process().await else {
-            return self
-                .wait_for_connections(time_limit, Awaited::AllClients)
-                .await;
+            return wait_for_all().await;
         };
         let list = || run_blocking(move || running_requests(port, database.pid));
         let Ok(mut awaited) = list().await else {
-            return self
-                .wait_for_connections(time_limit, Awaited::AllClients)
-                .await;
+            return wait_for_all().await;
         };
         while !awaited.is_empty() {
             if started.elapsed() + CONNECTION_POLL_INTERVAL >= time_limit.as_duration() {
@@ -140,17 +137,18 @@ impl Executor {
         if let Ok(Some(database)) = self.process.find_process().await {
             ignored.push(database.pid);
         }
-        let mut clients = active_clients(port, ignored.clone())
-            .await
-            .map_err(process_failure)?;
+        let list_clients = || active_clients(port, ignored.clone());
+        let mut clients = list_clients().await.map_err(process_failure)?;
         if clients.is_empty() {
             return Ok(EffectOutput::Nothing);
         }
+        // A connection from a peer's host is awaited only while it is in `initial` (see `count_awaited`).
         let mut initial = BTreeSet::from_iter(clients.clone());
         let peers = self.replicating_hosts().await;
         loop {
             // A database with its own replication log (`has_own_log`) has replicas whose connections
-            // never close. Stop waiting for the peers' connections that keep sending.
+            // never close. For example, 5 s into the wait, those that have sent data in the last 3 s count as
+            // replicas' connections, and leave `initial`.
             if self.adapter.has_own_log()
                 && let Some(period) = started.elapsed().checked_sub(REPLICA_AFTER)
             {
@@ -172,9 +170,7 @@ impl Executor {
                 return Err(timed_out(&operation, time_limit));
             }
             sleep(poll_delay(started)).await;
-            clients = active_clients(port, ignored.clone())
-                .await
-                .map_err(process_failure)?;
+            clients = list_clients().await.map_err(process_failure)?;
         }
     }
 

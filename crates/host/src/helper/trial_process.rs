@@ -1,5 +1,9 @@
 //! Starts, awaits and stops one database binary inside a trial's sandbox.
 //!
+//! A release may be stored in the data directory, which the sandbox hides under the scratch copy. The
+//! caller therefore calls `open_release` before it enters the sandbox, and `start` reaches the release
+//! through that file descriptor, as `/proc/self/fd/N`.
+//!
 //! The `anyhow` errors here are the binary's failures. Each is a phrase that completes "the database …".
 
 use std::fs::{self, File, Permissions};
@@ -24,7 +28,8 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Opens a binary, or the directory of a multi-file release.
+/// Opens a binary, or the directory of a multi-file release. Another user may control the path, so
+/// `guarded::pin` follows that user's links only as far as the user could, and a pipe does not block.
 pub(super) fn open_release(path: &Path) -> io::Result<File> {
     let file = open_nonblocking(guarded::pin(path, Access::READ_OK)?)?;
     let kind = file.metadata()?.file_type();
@@ -53,7 +58,8 @@ pub(super) async fn start(
     fs::create_dir(directory)
         .and_then(|()| fs::set_permissions(directory, executable_mode()))
         .map_err(start_error)?;
-    // A multi-file release is mounted read-only. A single binary is copied.
+    // A multi-file release is mounted read-only, and a single binary is copied. `mount` runs inside the
+    // release and is given `.` unresolved (`--no-canonicalize`), because the release's path may be hidden.
     if release_source.is_dir() {
         fs::create_dir(&release).map_err(start_error)?;
         let mut mount = tool_command("mount");

@@ -76,12 +76,15 @@ fn repeat_answer(context: &mut StepContext, answer: IntentResult) {
         answer: answer.clone(),
         database: current,
     };
-    let is_copy = |pending: &Observation| {
+    let is_earlier_answer = |pending: &Observation| {
         pending.generation == generation && matches!(pending.report, Report::Finished { .. })
     };
-    let copy = context.ledger.outbox.iter().find(|it| is_copy(it));
-    let outlook = copy.and_then(|it| it.outlook);
-    context.ledger.outbox.retain(|it| !is_copy(it));
+    // The new report inherits the undelivered one's `outlook`: what the operator should expect next, such as
+    // the host reinstalling the previous binary.
+    let outbox = &mut context.ledger.outbox;
+    let earlier = outbox.iter().find(|it| is_earlier_answer(it));
+    let outlook = earlier.and_then(|it| it.outlook);
+    outbox.retain(|it| !is_earlier_answer(it));
     reports::report(
         context,
         Report::Finished {

@@ -18,8 +18,8 @@ use aegis_updates_model::data::error::DataError;
 pub(super) use self::upkeep::CopyUpkeep;
 use super::session::Session;
 
-/// Remembers that the last listing found no copies. Without it, every listing of an empty store would start
-/// the root helper to confirm the result.
+/// Remembers that the last listing found no copies. A listing first reads the store directly, and starts the
+/// root helper if the store looks empty. It skips the helper if the store is known to be empty.
 #[derive(Default)]
 pub(super) struct EmptyStoreCache {
     /// The data directory whose store is empty.
@@ -57,8 +57,9 @@ impl Session<'_> {
             .await?;
         cache.record_listing(data_dir, &copies);
         if self.site.adapter.has_own_log() {
-            // The files of a database that replicates through its own log, as etcd does, are never restored.
-            // An operator can still list and delete its copies.
+            // A rollback restores a `WholeDirectory` copy if it finds one. A member of a database that
+            // replicates through its own log, as etcd does, would then lack writes that it has acknowledged.
+            // Hide those copies from the data checks. An operator can still list and delete them.
             copies.retain(|copy| copy.kind != CopyKind::WholeDirectory);
         }
         Ok(copies)

@@ -1,11 +1,14 @@
 //! Directs the listener through one planned restart of the database.
 //!
-//! | Method | When it runs |
-//! |---|---|
-//! | `prepare_listener` | While the node still serves |
-//! | `hold` | After the drain, before the data is counted |
-//! | `before_stop` | Just before the database is stopped |
-//! | `replay` | After the restarted database has passed its checks |
+//! | Method | When it runs | The listener then |
+//! |---|---|---|
+//! | `prepare_listener` | While the node still serves | Runs, and lets everyone through |
+//! | `hold` | After the drain, before the data is counted | Shuts clients out, and stores the peers' writes |
+//! | `before_stop` | Just before the database is stopped | Does the same, even if it had exited |
+//! | `replay` | After the restarted database has passed its checks | Delivers the writes, and lets clients in |
+//!
+//! If the database does not start even in a rollback, the host *steps aside*: it removes the firewall rules,
+//! and tries once more. `State::has_stepped_aside` records that this attempt succeeded.
 //!
 //! `State::restart_coverage` is set from `hold` until `replay`. It stores the listener's settings, so
 //! that a retry or a restarted daemon continues with the same ones.
@@ -94,14 +97,14 @@ impl FenceControl {
         state: &mut StateGuard<'_>,
     ) -> Result<(), DataError> {
         state.has_stepped_aside = false;
-        let found = match &state.restart_coverage {
+        let settings = match &state.restart_coverage {
             Some(earlier_attempt) => Some(earlier_attempt.listener.clone()),
             None => {
-                let found = self.standby.discover_peers(state, Measurement::OncePerPlan);
-                found.await?
+                let discovery = self.standby.discover_peers(state, Measurement::OncePerPlan);
+                discovery.await?
             }
         };
-        let Some(mut settings) = found else {
+        let Some(mut settings) = settings else {
             // A listener would neither shut clients out of this database nor store writes for it.
             return Ok(());
         };
@@ -198,6 +201,7 @@ impl FenceControl {
         } else {
             record.note(wait_note);
         }
+        // End the restart. `collect_report` turns the listener's summary of its replay into notes and losses.
         if state.restart_coverage.take().is_some() {
             state.held_since = None;
             record.collect_report().await?;
@@ -205,10 +209,9 @@ impl FenceControl {
         }
         record.note(row_findings.into_iter().map(Note::Rows));
 
-        // The plan must pause if the listener ran out of space and dropped writes. Return those losses,
-        // but also leave them in the record, because the daemon could be killed before this outcome
-        // reaches the ledger. The cluster may therefore receive a loss twice. That is harmless: it merges
-        // the two reports, and neither contains a count that would be added up.
+        // The plan must pause if the listener ran out of space and dropped writes. Those losses also stay in
+        // the record, in case the daemon is killed before this outcome reaches the ledger. The cluster merges
+        // a loss that it receives twice.
         let mut lost = record.unreported.clone();
         lost.retain(pauses_plan);
         Ok(DataOutcome {
@@ -221,8 +224,8 @@ impl FenceControl {
     }
 
     /// Clears `State::has_stepped_aside`, and returns whether the firewall rules, and not the new binary, are
-    /// to blame for the failed starts. They are if the database started only after the host removed them (see
-    /// `step_aside`). A database that recovers after the host has given up proves nothing about the rules.
+    /// to blame for the failed starts. A database that recovers after the host has given up proves nothing
+    /// about the rules.
     fn take_step_aside(&self, state: &mut State) -> bool {
         let has_started_without_rules = std::mem::take(&mut state.has_stepped_aside);
         has_started_without_rules && !self.has_given_up()

@@ -38,9 +38,9 @@ impl StartSettings {
     /// If the plan lacks `--allow-drift`, this refuses the drift that the daemon's periodic probe cannot
     /// see, such as an edit of the ecosystem file.
     ///
-    /// The host calls this before the rehearsal (`is_rehearsal`). It calls it again before it stops the
-    /// database, because the operator can make an edit in between. The second call changes nothing if the
-    /// rehearsed settings still apply.
+    /// The host calls this before the rehearsal (`is_rehearsal`), and again before it stops the database.
+    /// For example, an operator edits the systemd unit between the two calls. The second call then checks
+    /// and stores the new edit, and discards the rehearsal's result. Otherwise it changes nothing.
     pub(in crate::protection) async fn stage(
         &self,
         state: &mut StateGuard<'_>,
@@ -61,13 +61,15 @@ impl StartSettings {
         let Some(running) = state.last_launch().cloned() else {
             return Ok(Vec::new());
         };
+        // PM2 can be given exactly the rehearsed edit, even if the ecosystem file has changed again.
         if let Some(rehearsed) = rehearsed
             && self.pm2_can_apply(rehearsed, &running).await?
         {
             return Ok(Vec::new());
         }
         let (mut next, notes) = self.next_start(&running).await?;
-        if rehearsed.is_some_and(|it| it.next.edit == next.edit) {
+        let is_edit_unchanged = rehearsed.is_some_and(|it| it.next.edit == next.edit);
+        if is_edit_unchanged {
             return Ok(Vec::new());
         }
 
@@ -200,18 +202,18 @@ impl StartSettings {
 
 impl Conditions {
     /// Turns a note into a refusal or a finding. Returns `None` if it does not concern this plan.
+    /// `Note::Hidden` gives a reason why the next settings cannot be determined.
     fn judge(self, note: Note) -> Result<Option<String>, Refusal> {
         match note {
             // A file that the systemd unit requires is missing, so systemd would refuse the start.
             Note::Hidden(why @ Hidden::MissingFile(_)) => Err(Refusal::CannotStart(why)),
-            // The ecosystem file or its baseline cannot be read, so its edits are unknown. A plan with
-            // `--allow-drift` asks for those edits, so it is refused. Any other plan continues with the
-            // settings that PM2 has stored.
+            // The ecosystem file or its *baseline*, the stored earlier version, cannot be read, so its edits
+            // are unknown. A plan with `--allow-drift` asks for those edits, so it is refused. Any other plan
+            // continues with the settings that PM2 has stored.
             Note::NotEvaluated { .. } | Note::UnreadableBaseline(_) if self.allows_drift => {
                 Err(Refusal::NotEvaluated(note))
             }
-            // `Hidden` means that the next settings cannot be determined, so the rehearsal cannot use them.
-            // That is worth reporting only if Aegis is rehearsed.
+            // The rehearsal cannot use unknown settings. That is worth reporting only if Aegis is rehearsed.
             Note::Hidden(_) if !self.is_aegis || self.skips_rehearsal => Ok(None),
             // Some notes explain why no edit was found, for example because there is no ecosystem file.
             // They matter only in a restart plan, whose operator expects an edit to be applied.

@@ -25,8 +25,8 @@ use crate::protection::state::{Coverage, State};
 use crate::protection::state_file::StateGuard;
 
 impl Standby {
-    /// Begins the watch for `plan`, if peers replicate to the node. Checks only once per plan. The
-    /// rehearsal also begins the watch, but may come late or never.
+    /// Begins the watch for `plan`, if peers replicate to the node. The rehearsal also begins the watch, but
+    /// may come late or never. This is called repeatedly, and does nothing once `checked_plan` is `plan`.
     pub(super) async fn join_plan(&self, plan: PlanId) -> Result<(), DataError> {
         if !self.site.adapter.can_refuse_clients()
             || self.lock_record().await?.cache.checked_plan == Some(plan)
@@ -38,12 +38,12 @@ impl Standby {
             return Ok(());
         }
         // If a data check has locked the state, the next call tries again.
-        let Some(locked) = self.state_file.try_lock().await.transpose() else {
+        let Some(state_or_error) = self.state_file.try_lock().await.transpose() else {
             return Ok(());
         };
         // A failure is not retried here. The rehearsal and the restart each begin the watch too.
         self.lock_record().await?.cache.checked_plan = Some(plan);
-        let mut state = locked?;
+        let mut state = state_or_error?;
         state.observe_process().await?;
         self.watch_for_outages(&mut state).await?;
         Ok(())
@@ -91,6 +91,7 @@ impl Standby {
         let mut record = self.lock_record().await?;
         let control = self.site.control();
         let coverage = record.begin_watch(settings).await?;
+        // Order the listener to replay what it has stored, and then to keep running.
         control.set_wanted(true)?;
         control.release()?;
         let is_running = |control: &Control| control.listener_id().is_some();
@@ -118,6 +119,7 @@ impl RecordGuard<'_> {
         // copy it here.
         let plan = self.site.link.active_plan();
         self.accepts_loss |= plan.is_some_and(|plan| plan.accepts_loss);
+        // Take a sample of whether the database or a listener receives the peers' writes.
         self.observe().await;
         Ok(coverage)
     }
@@ -146,15 +148,19 @@ impl RecordGuard<'_> {
         settings: &ListenerSettings,
     ) -> Result<Coverage, DataError> {
         let control = self.site.control();
+        // A listener is *finished* once it has replayed every write and lets clients in. Until then it must stay.
         if earlier.listener == *settings || !control.is_finished() {
             return Ok(earlier);
         }
+        // Replacing a listener leaves a moment without one. Keep it if it already does all that `settings`
+        // require, for example if one of several peers has only been removed.
         if control.is_running() && earlier.listener.covers(settings) {
             return Ok(earlier);
         }
         if dismiss(&control, START_TIMEOUT).await? == Dismissal::Replaying {
             return Ok(earlier);
         }
+        // The old listener has exited. Its `row_gaps` apply only if the node had peers, and still has some.
         if earlier.listener.peers.is_empty() || settings.peers.is_empty() {
             return Ok(self.first_coverage(settings).await);
         }

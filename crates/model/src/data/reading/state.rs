@@ -1,9 +1,17 @@
 //! Finds the data losses that a comparison of record counts would miss.
 //!
-//! Counts miss a loss if the binary *lacks* the model (it has no API route for it), if the records are not
-//! saved yet, or if they expire. `ModelState` adds the facts for those cases.
+//! The host counts each model through a route of the database's HTTP API. A binary without that route *lacks*
+//! the model. `ModelState` adds facts about the model's files, for the cases that counts cannot decide:
 //!
-//! In a method that compares two readings for losses, `self` is the earlier reading.
+//! | Example | Method |
+//! |---|---|
+//! | The live database has 5 objects, and a rollback's target lacks `objects` | `hidden_by` |
+//! | The target lacks `objects`, and `objects.ncb` has content | `ignored_by` |
+//! | The writer cannot count `objects`, and the target empties `objects.ncb` | `emptied_by` |
+//! | The live database has 5 objects, and its files have only 1 so far | `awaits_save` |
+//! | 30 keys that were to live for another hour have all vanished | `dropped_expiring` |
+//!
+//! In these methods, `self` is the earlier reading.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +22,7 @@ use super::{Amount, Loss, Reading};
 /// A record with a time to live (TTL) does not count as lost if it was due to expire within this time after
 /// the count that missed it.
 const EXPIRY_MARGIN_MS: u64 = 60_000;
-/// The name under which messages list the expiring records, in place of an *item* (a table or
-/// collection).
+/// The name under which messages list the expiring records, in place of an item's name.
 pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
 
 /// What a reading knows about one model, apart from its ordinary counts.
@@ -87,13 +94,13 @@ impl Reading {
     /// `next` binary of the same trial. It covers only the models that this binary could not count, because
     /// a comparison of counts cannot find a loss in those.
     pub fn emptied_by(&self, next: &Self) -> Vec<Loss> {
-        let loss = |model: &String| {
+        let emptied_files = |model: &String| {
             let before = self.states.get(model)?.filled_at_stop.as_ref()?;
             let after = next.states.get(model)?.filled_at_stop.as_ref()?;
             Loss::of_files(model, Vec::from_iter(before - after))
         };
         let uncounted = self.states.keys().filter(|it| self.items(it).is_none());
-        uncounted.filter_map(loss).collect()
+        uncounted.filter_map(emptied_files).collect()
     }
 
     /// Returns the models that may have records but have no count: their route fails, or the binary

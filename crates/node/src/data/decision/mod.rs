@@ -124,6 +124,7 @@ pub(super) fn decide_backup_restore(facts: &Facts) -> Result<Start, Stop> {
 /// records that this start would lose from the models that are stored in files.
 fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {
+        // Without a known data directory there is no copy, so nothing can be restored.
         _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
         RestoreChoice::NamedModels(copy) => named_models::propose(facts, &copy)?,
         RestoreChoice::Nothing => forward::propose(facts)?,
@@ -144,6 +145,8 @@ fn propose(facts: &Facts) -> Result<Proposal, Stop> {
 fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop> {
     let mut start = proposal.start;
     let losses = merge(proposal.losses, other_files::losses(facts, &mut start)?);
+    // `survivors` are the in-memory models that the target kept in a trial, so the restart does not lose
+    // them. Prefer this decision's trial to the earlier rehearsal.
     let survivors = start.survivors.as_ref().or(facts.survivors());
     let losses = add_exit_losses(facts, losses, survivors);
     Ok(Proposal { losses, start })

@@ -3,6 +3,10 @@
 //! Each step, such as `protect` or `verify`, loads `Records`, the stored state of the data checks. It then
 //! observes the database, calls a pure decision function, and stores the result. Sibling modules add the
 //! steps' methods.
+//!
+//! The facts normally describe the live files. The exception is `Situation::Fenced`: for example, an update
+//! has failed its comparison while clients were still shut out. Its rollback will replace the live files
+//! with the origin's copy, so the facts describe that copy.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyInfo, DataError, DataTask, Storage};
@@ -44,9 +48,7 @@ impl<'a, H: DataHost> Step<'a, H> {
         };
         let situation = self.situation(task.target, &copies);
         let (writer, live) = match (&situation, &origin, process) {
-            // An unverified binary has run, but no client has written. The origin's copy will replace the
-            // live files, so the facts describe that copy: the origin's binary wrote it, and no process is
-            // running on it.
+            // The origin's binary wrote the origin's copy, and no process is running on that copy.
             (Situation::Fenced { .. }, Some(origin), _) => (origin.binary, Live::Stopped),
             (_, _, Process::Running(binary)) => (binary, self.count(sampling).await?),
             (_, _, Process::Stopped { installed }) => {
@@ -67,7 +69,9 @@ impl<'a, H: DataHost> Step<'a, H> {
             task: task.clone(),
             layout: self.host.layout(),
             situation,
-            // A rehearsal replaces `stage` afterwards.
+            // `Drained` holds what an earlier rehearsal found: the in-memory models that the target keeps
+            // (`survivors`), and the counts of what a rollback's target can read (`readable`). If the caller
+            // is itself the rehearsal, it replaces `stage` with `Stage::Rehearsal`.
             stage: Stage::Drained {
                 survivors: self.records.survivors(task.target).cloned(),
                 readable: readable.cloned().map(Box::new),
@@ -75,17 +79,17 @@ impl<'a, H: DataHost> Step<'a, H> {
             writer,
             live,
             earlier: newest_verified_reading,
-            // The caller fills in `left_by_export`, `moves_clients` and `answers` if its decision needs
-            // them.
-            left_by_export: None,
-            moves_clients: false,
             copies,
             file_history: self.records.file_history().clone(),
+            // The caller fills in the rest if its decision needs it.
+            left_by_export: None,
+            moves_clients: false,
             answers: Answers::default(),
         })
     }
 
-    /// Returns how the live files relate to the origin. `copies` are those that exist.
+    /// Returns whether an unverified binary has run on the live files and, if so, whether clients may have
+    /// written through it. `copies` are those that exist.
     fn situation(&mut self, target: Digest, copies: &[CopyInfo]) -> Situation {
         let origin_copy = self
             .records

@@ -6,7 +6,14 @@
 //! would otherwise replay the log over newer data.
 //!
 //! This file gathers the *listings* (paths, each with a summary of its content) into a `Rollback`, whose
-//! `risks` judges them. An `ask_` call returns `Stop::Ask` until the host has gathered its fact.
+//! `risks` judges them. An `ask_` call returns `Stop::Ask` until the host has gathered its fact. An *entry* is
+//! a file or directory at the top of the data directory, such as `wal`.
+//!
+//! | A file's `Risk` | Meaning | Restored from the copy |
+//! |---|---|---|
+//! | `Hidden` | The target ignores it, but a later update can read it again | No |
+//! | `Unreadable` | The target cannot use it as it is, or it is a log that the target ignores | Yes |
+//! | `Mismatched` | It is a log that is newer than the models that this start restores | Yes |
 
 use std::collections::BTreeMap;
 
@@ -23,8 +30,8 @@ use crate::data::evidence::{Facts, Live, Risk, Rollback, Stop, filled_entries};
 /// Stands for the listing of a copy that does not exist.
 static NO_FILES: OtherFiles = OtherFiles::new();
 
-/// Returns the losses, and adds the restores to `start`. If nothing is at risk, it records in `start` the
-/// entries that need no further trial.
+/// Returns the losses, and adds the restores to `start`. If nothing is at risk, it records the safe entries
+/// in `start.cleared_entries`, so that the check after the stop need not repeat their trials.
 pub(super) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     let Some(rollback) = gather_listings(facts, start)? else {
         return Ok(Vec::new());
@@ -34,7 +41,6 @@ pub(super) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop
         start.cleared_entries = rollback.safe_entries();
         return Ok(Vec::new());
     }
-    // A `Hidden` file stays in place, although the target ignores it.
     let to_restore = paths_with(&risks, &[Risk::Unreadable, Risk::Mismatched]);
     // The loss names the files that the target will not read. If the writer has renamed a file, `risks`
     // has both paths, so drop the one that no longer exists.
@@ -63,6 +69,8 @@ fn paths_with(risks: &BTreeMap<String, Risk>, kinds: &[Risk]) -> Vec<String> {
 /// Returns a loss for each model whose newer values may be overwritten when the database replays the log
 /// from `copy`. Restoring those models too would discard even more.
 fn overwritten_by_old_log(facts: &Facts, copy: &CopyId) -> Result<Vec<Loss>, Stop> {
+    // The log is taken to cover every model with known files, except those that Aegis 0.5.0 or an operator
+    // has added (`in_other_files`).
     let logged = &facts.layout.restorable - &facts.layout.in_other_files;
     let overwritten = &possibly_changed(facts, copy)? & &logged;
     Ok(uncounted_changes(&overwritten))
@@ -71,8 +79,8 @@ fn overwritten_by_old_log(facts: &Facts, copy: &CopyId) -> Result<Vec<Loss>, Sto
 /// Returns the copy from which other files are restored: the one from which `start` restores models, or
 /// else the one that was saved before the target was updated.
 fn source_copy(facts: &Facts, start: &Start) -> Option<CopyId> {
-    let own = facts.targets_copy(CopyKind::BeforeUpdate);
-    start.restored_copy().or(own).cloned()
+    let before_update = facts.targets_copy(CopyKind::BeforeUpdate);
+    start.restored_copy().or(before_update).cloned()
 }
 
 /// Gathers the listings by which a rollback is judged. Returns `None` if no file is at stake, or if the
@@ -96,7 +104,9 @@ fn gather_listings<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollbac
     let rollback = Rollback {
         now,
         copy,
+        // What the new release wrote before any client reached it, which is no client's data.
         baselines: facts.file_history.baselines_after(facts.task.target),
+        // The trials below fill in these two, and `target_reads_less`.
         after_writer: None,
         after_target: None,
         changes_binary,

@@ -2,8 +2,8 @@
 //! until an operator enters its passphrase.
 //!
 //! The comparison lists such a vault as a loss, which would keep clients out. But an operator can unseal
-//! it only once clients are let in. The import stays due, and the export is kept until the vault has been
-//! seen to hold every secret.
+//! it only once clients are let in. The host exported the secrets before the stop, so it can still import them
+//! later. It keeps that export until the vault has been seen to hold every secret.
 
 use aegis_updates_model::data::{Amount, DataError, Files, Finding, Loss, Trial};
 
@@ -12,14 +12,16 @@ use crate::data::decision::Verdict;
 use crate::data::procedure::host::DataHost;
 
 impl<H: DataHost> Check<'_, H> {
-    /// Replaces the loss of a sealed vault in `verdict` with a note. The loss stays if the new release may
-    /// have sealed the vault, and a rollback can undo that.
+    /// Replaces the loss of a sealed vault in `verdict`, the comparison's result, with a note.
     pub(crate) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), DataError> {
         let Some(loss) = verdict.missing.iter().find(|it| is_sealed(it)) else {
             return Ok(());
         };
         let model = loss.model.clone();
-        if self.restart.can_roll_back(self.binary) && !self.is_sealed_at_origin(&model).await? {
+        // If the old binary would start with the vault sealed too, the new release is not the cause.
+        let may_rollback_unseal =
+            self.restart.can_roll_back(self.binary) && !self.is_sealed_at_origin(&model).await?;
+        if may_rollback_unseal {
             return Ok(());
         }
         let Verdict { missing, findings } = verdict;
@@ -30,6 +32,7 @@ impl<H: DataHost> Check<'_, H> {
     }
 
     /// Whether a trial shows that the origin's binary also starts with `model` sealed on the origin's copy.
+    /// Returns `false` if there is no such copy, or if this host cannot run trials.
     async fn is_sealed_at_origin(&mut self, model: &str) -> Result<bool, DataError> {
         let origin = self.restart.origin();
         let Some((copy, _)) = origin.copy.clone() else {
