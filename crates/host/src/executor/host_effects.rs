@@ -1,5 +1,6 @@
 //! Implements `HostEffects`, the interface through which the driver (the host's event loop) calls the
-//! executor: to run an action, to probe the database, and for the periodic housekeeping.
+//! executor: to run an action, to probe the database, and for the periodic housekeeping. Most methods only
+//! put calls to the sibling modules in order. `protector` is `None` on a host that runs no data checks.
 
 use std::sync::atomic::Ordering;
 
@@ -55,7 +56,8 @@ impl HostEffects for Executor {
     }
 
     /// Probes the database, and adds the progress of a leadership handover to the result. The result is
-    /// also used to detect a hung database, and to record the database's role for `leader_guard`.
+    /// also used to detect a hung database, and to record the database's role, so that the supervisor does
+    /// not restart a former primary that would overwrite its replicas (`leader_guard`).
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
@@ -136,8 +138,8 @@ impl HostEffects for Executor {
         Box::pin(self.await_shared_file())
     }
 
-    /// Refreshes `boot_warning`, updates the shared binary if that is due, and removes what a finished plan
-    /// has added to the service.
+    /// Refreshes `boot_warning`, updates the *shared binary* (the file from which several nodes of this host
+    /// were started) if that is due, and removes what a finished plan has added to the service.
     fn maintain_service(&self) -> BoxFuture<'_, Result<(), DataError>> {
         Box::pin(async move {
             self.boot_warning
@@ -153,7 +155,12 @@ impl HostEffects for Executor {
     }
 
     /// Restarts the process manager if it has died. The driver calls this every second, so it also runs
-    /// the periodic housekeeping.
+    /// the periodic housekeeping, in this order:
+    ///
+    /// - Remove unused binaries, store the repository's signing keys, and download the next release early.
+    /// - Retry the undrain hook, and delete the expired copies of the data.
+    /// - After a restart, make an edit of the settings permanent, let clients in if a failed restart no longer
+    ///   needs its fence, and start the units that depend on the database.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             self.prune().await;

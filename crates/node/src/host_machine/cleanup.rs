@@ -71,16 +71,16 @@ fn awaits_rollback(context: &StepContext, probe: &HealthProbe) -> bool {
     if !context.ledger.has_failed_after_commit_point() || !intents::is_plan_active(context) {
         return false;
     }
-    // A database that was restarted after a crash may crash again, so its wait begins again whenever it
-    // becomes healthy. A start on request or at boot is no such warning.
-    let healthy_from_ms = if probe.manager.started_on_request {
+    // The wait begins at the failure, or at a later recovery, because a database that has crashed may crash
+    // again. A start on request or at boot is no such warning, so then only a later start of the daemon counts.
+    let renewed_at_ms = if probe.manager.started_on_request {
         context.memory.started_ms
     } else {
         context.memory.health.healthy_since_ms()
     };
-    let healthy_from_ms = healthy_from_ms.unwrap_or(context.now.ms);
-    let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
-    context.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
+    let renewed_at_ms = renewed_at_ms.unwrap_or(context.now.ms);
+    let failed_at_ms = context.work().map_or(0, |work| work.since_ms);
+    context.elapsed(renewed_at_ms.max(failed_at_ms)) < ROLLBACK_GRACE.0
 }
 
 /// Starts the database, once, if it is down after a failed update or rollback whose plan has

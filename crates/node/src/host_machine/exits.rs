@@ -72,26 +72,28 @@ fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) 
         return;
     }
     let may_be_crash = matches!(cause, Cause::Crash | Cause::Unknown);
+    // `record_possible_crash` returns true only the first time for each process.
     if may_be_crash && context.ledger.runs.record_possible_crash() {
         report_unsaved(context, UnsavedExit::Crash);
     }
     let step = context.ledger.step();
     match probe.process {
         None if step == Some(Step::Verifying) => {
-            context
-                .memory
-                .exits
-                .first_exit_ms
-                .get_or_insert(probe.at_ms);
+            let exits = &mut context.memory.exits;
+            exits.first_exit_ms.get_or_insert(probe.at_ms);
         }
         // The process manager has started a new process. If that happened after verification, flag it for
         // `report_recovery`. An unsupervised new process was started from outside aegis-updates, which
         // other code reports as an external change.
         Some(process) if process.supervised => {
-            context.memory.exits.has_unreported_restart |= step > Some(Step::Verifying);
+            context.memory.exits.has_unreported_restart |= is_past_verification(step);
         }
         _ => {}
     }
+}
+
+const fn is_past_verification(step: Option<Step>) -> bool {
+    matches!(step, Some(Step::Rejoining | Step::Soaking))
 }
 
 /// Returns what this probe shows about why `exited` is gone.
@@ -134,8 +136,8 @@ pub(super) fn report_recovery(context: &mut StepContext) {
     let Some(probe) = memory.probe.as_ref().filter(|it| it.database.healthy) else {
         return;
     };
-    let is_verified = context.ledger.step() > Some(Step::Verifying);
-    if std::mem::take(&mut memory.exits.has_unreported_restart) && is_verified {
+    let has_restarted = std::mem::take(&mut memory.exits.has_unreported_restart);
+    if has_restarted && is_past_verification(context.ledger.step()) {
         // The soak measures from `since_ms`. Reset it here, because a quick restart can fall between two
         // probes, so that neither finds the database unhealthy.
         if let HealthStreak::Good { since_ms, .. } = &mut memory.health {
@@ -165,9 +167,8 @@ pub(super) fn verification_failure(
     // Verification therefore also fails if the database is down once `health_grace` has passed since its
     // first exit.
     let grace = work.intent.deadlines.health_grace;
-    let since_exit_ms = probe
-        .at_ms
-        .saturating_sub(context.memory.exits.first_exit_ms?);
+    let first_exit_ms = context.memory.exits.first_exit_ms?;
+    let since_exit_ms = probe.at_ms.saturating_sub(first_exit_ms);
     (probe.is_down() && since_exit_ms > grace.0).then(|| {
         format!("the database exited during verification, and is not running {grace} later")
     })
@@ -187,10 +188,7 @@ fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) ->
         return probed_restarts as u64;
     }
     let count = probe.manager.restarts;
-    let baseline = *context
-        .memory
-        .exits
-        .restart_count_baseline
-        .get_or_insert(count);
+    let exits = &mut context.memory.exits;
+    let baseline = *exits.restart_count_baseline.get_or_insert(count);
     (probed_restarts as u64).max(count.saturating_sub(baseline))
 }

@@ -2,7 +2,15 @@
 //! host were started.
 //!
 //! The file should hold the highest version that those nodes run, while each node starts its own *private
-//! copy*. This file reads what one pass of the parent module has found, and changes nothing.
+//! copy*. Every second, a *pass* of the parent module collects each node's report (`Sharer`) in a `Survey`,
+//! and decides whether to replace the file. This file only explains the outcome:
+//!
+//! | Problem | Example |
+//! |---|---|
+//! | `Overridden` | An operator has copied 0.3.0 over the file, but this node still starts its copy of 0.2.6 |
+//! | `HeldBack` | This node was rolled back to 0.2.6, but another node needs the 0.3.0 in the file |
+//! | `AwaitsDaemon` | The same, but it is unknown what the other node needs, because its daemon is unreachable |
+//! | `Differs` | The nodes run 0.3.0, but the file cannot be replaced, and still holds 0.2.6 |
 
 use aegis_updates_node::shared_binary::{Access, Decision, Sharer};
 
@@ -24,19 +32,19 @@ impl Executor {
     /// Whether an operator has overwritten the shared file to upgrade this node, but the node ignores that
     /// file because it starts its private copy.
     async fn is_overridden(&self, own: &Sharer, pass: &Pass<'_>) -> bool {
-        let file = pass.survey.file;
+        let file_digest = pass.survey.file;
         let is_changing = pass.decision != Decision::Keep || pass.survey.targets().next().is_some();
-        // A systemd unit may name the file through a link such as `current/bin/db`. The file then belongs
-        // to one release's directory, and is expected to keep that release's binary after the node is
-        // updated.
-        let followed = own.history.followed.as_ref();
+        // If a systemd unit names the file through a link such as `current/bin/db`, the file belongs to one
+        // release's directory, and keeps that release's binary after the node is updated.
+        let last_recognized = own.history.followed.as_ref().map(|it| it.digest);
         let is_meant_to_differ =
-            own.access == Access::CoveredBehindLink && followed.is_some_and(|it| it.digest == file);
+            own.access == Access::CoveredBehindLink && last_recognized == Some(file_digest);
         if is_changing || is_meant_to_differ {
             return false;
         }
-        let differs_from_copy = pass.latest.installed().is_some_and(|it| it != file);
-        let is_operators_binary = differs_from_copy && self.link.version_of(file).is_none();
+        let differs_from_copy = pass.latest.installed().is_some_and(|it| it != file_digest);
+        // `version_of` knows every binary that a plan has installed or replaced.
+        let is_operators_binary = differs_from_copy && self.link.version_of(file_digest).is_none();
         is_operators_binary && self.query_service().await.is_ok_and(|it| !it.starts_shared)
     }
 
@@ -56,9 +64,11 @@ impl Executor {
         })
     }
 
-    /// Returns why the file lacks the highest version: an obstacle, or a failed move or replacement.
+    /// Returns why the file lacks the highest version: an obstacle, or a failure to replace the file or to
+    /// *move* this node to its private copy.
     fn replacement_problem(&self, state: &State, pass: &Pass<'_>) -> Option<Problem> {
         let cause = match (&pass.decision, &state.failure) {
+            // Every daemon finds the same obstacle, so only the one that would replace the file reports it.
             (Decision::Report(..), _) if !pass.is_responsible => return None,
             (Decision::Report(_, obstacle), _) => Cause::Obstacle(obstacle.clone()),
             (_, Some((_, cause))) => cause.clone(),

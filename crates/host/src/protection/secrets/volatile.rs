@@ -96,10 +96,11 @@ impl VolatileWatch {
             return Ok(());
         };
         let exportable = site.adapter.models_in_memory();
-        // Only the vault can be exported before a restart. The first record in any other model makes a
-        // restart lose data, so the host reads the totals on every call to notice that record quickly. Once
-        // such a record is known, the routine counts are enough.
-        let totals = if holder.volatile().is_subset(&exportable) {
+        // Only the vault can be exported before a restart, so the first record in any other model makes a
+        // restart lose data. Until the carry lists such a model, read the cheap totals on every call: a first
+        // `INSERT` changes them, and triggers a count at once. Afterwards, the routine counts are enough.
+        let loses_nothing_yet = holder.volatile().is_subset(&exportable);
+        let totals = if loses_nothing_yet {
             site.adapter.as_aegis()?.totals().await
         } else {
             None
@@ -114,7 +115,8 @@ impl VolatileWatch {
         // Discard the count if the process has exited meanwhile. A new, empty process may have responded,
         // and storing its count would erase the list of the models that the exit has lost.
         let process = running_holder(current.records.carry());
-        if process.is_none() || process != running_holder(carry) {
+        let is_same_run = process.is_some() && process == running_holder(carry);
+        if !is_same_run {
             return Ok(());
         }
         let Some(models) = models else {

@@ -5,6 +5,8 @@
 //! and it replays them once the database is healthy. If both were down, as in a reboot, a *review* compares
 //! digests of the peers' SQL data from before and after that outage, to find out whether a write was missed.
 //!
+//! The `record` is the stored state of this watch over the node, including its notes for the operator.
+//!
 //! A drain can end while its database is still down. The listener then keeps running for `START_GRACE`. If
 //! the database is not back by then, the daemon reports a possible loss, because nothing would notice the
 //! writes that the node misses afterwards.
@@ -37,6 +39,7 @@ impl Standby {
         self.start(&state, &settings).await?;
         let digests = self.read_digests_for_drain().await;
         let mut record = self.lock_record().await?;
+        // Sample whether the database or the listener receives writes, so that `is_up_to_date` is current.
         record.observe().await;
         // A review looks for changes on the peers since these digests were taken, so it would overlook a
         // write that the node lacks already. Store them only if no outage or review is in progress.
@@ -62,10 +65,11 @@ impl Standby {
         if !record.is_drain {
             return Ok(());
         }
+        // `coverage` has the listener's settings, and is `None` once the watch has ended.
         let Some(coverage) = record.coverage.clone() else {
             return Ok(());
         };
-        // The listener cannot replay to another port, so do not wait for it.
+        // The listener cannot replay to another port, so do not wait for it. Warn that writes may be missed.
         if record.has_port_changed() {
             record.note([Note::Down]);
             return Ok(());
@@ -92,8 +96,8 @@ impl RecordGuard<'_> {
     /// Whether the operator has given the database another port, at which neither the peers nor the
     /// listener reach it.
     fn has_port_changed(&self) -> bool {
-        let watched = self.coverage.as_ref().map(|it| it.listener.database.port());
-        watched != port_of(&self.site.address)
+        let original_port = self.coverage.as_ref().map(|it| it.listener.database.port());
+        original_port != port_of(&self.site.address)
     }
 
     /// Whether the daemon is watching a drain, and the operator has not started the database again yet.

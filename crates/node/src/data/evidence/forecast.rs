@@ -41,6 +41,9 @@ pub(super) fn rollback(
 
 /// Returns the part of `loss` that is not explained by records that expired between the readings `new` and
 /// `old`. If expiry is possible, it asks for a second trial, which shows whether the difference repeats.
+///
+/// For example, the new binary counts 100 points of a metric, and the old one 90. If both count 90 in the
+/// second trial, ten points have expired. If they count 100 and 90 again, the old binary cannot read them.
 fn rule_out_expiry(
     facts: &Facts,
     loss: Loss,
@@ -56,8 +59,9 @@ fn rule_out_expiry(
         // One of the binaries did not start again, so the first difference stands.
         return Ok(Some(loss));
     };
-    let expected = shrunk_without_expiry(new, old, new_again);
-    Ok(expected.loss(&loss.model, old_again))
+    // Compare only the items that the old binary fell short of at first, and whose oldest record is unchanged.
+    let in_doubt = shrunk_without_expiry(new, old, new_again);
+    Ok(in_doubt.loss(&loss.model, old_again))
 }
 
 /// Turns the losses into findings: one for each model that a rollback would convert, and a single one

@@ -135,9 +135,8 @@ impl<H: DataHost> Step<'_, H> {
         if reachable.is_irreversible {
             self.records.record_update_copy(None);
         }
-        // If the restart has changed the binary or restored a whole copy, choose again which whole copies
-        // to hold. After an update, hold only that of the binary to which a rollback would return. After a
-        // rollback, that binary is unknown (`None`), so hold them all.
+        // Choose again which whole copies to hold. After an update from A to B, hold only A's. After a
+        // rollback, the target of a further rollback is unknown (`None`), so hold them all.
         if running != restart.origin().binary || restart.restores_backup() {
             let target = if restart.is_update(running) {
                 task.rollback_target
@@ -158,9 +157,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Deletes the latest restart's copy, `id`, at the end of its plan. No rollback can use that copy, and
-    /// `expire` kept it only in case the new process crashed during the plan. The copy stays if the process
-    /// did crash, or if the copy preserves lost data.
+    /// Deletes `id`, the copy that `expire` has spared until the end of its plan in case the new
+    /// process crashed. The copy stays if the process did crash, or if it is kept for a loss or a restore.
     pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), DataError> {
         let mut copies = self.host.copies().await?;
         if !self.records.retained().contains_key(id) {
@@ -214,6 +212,7 @@ pub async fn expire_copies(
             result = result.and(step.host.delete(&copy.id).await);
         }
     }
+    // Give up the spare copies if the next restart's copy would not fit.
     if copies.iter().any(|copy| step.records.is_spare(copy)) {
         match step.host.check_room(1).await {
             Err(why) if why.is_disk_full() => {

@@ -190,14 +190,11 @@ impl Records {
         !self.is_uncountable && self.writer.is_some()
     }
 
-    /// Whether the host may turn the data checks off if the verified binary turns out to have no API
-    /// routes that count its data. It may if they are off already, or if no stored reading has any
-    /// counts. A database that was counted before must not escape the checks by losing its routes, so its
-    /// rehearsals fail instead.
+    /// Whether the host may turn the data checks off for a binary that has no API routes to count its data.
+    /// It may if they are off already, or if no stored reading has any counts.
     ///
-    /// If the routes were removed on purpose, the operator runs one plan with `--skip-rehearsal`. The
-    /// verification after that restart has no counts and clears `last_reading`, after which this returns
-    /// true.
+    /// A database that was counted before must not escape the checks by losing its routes, so its rehearsals
+    /// fail instead. If that loss is intended, one plan with `--skip-rehearsal` clears `last_reading`.
     pub(crate) fn may_go_unchecked(&self) -> bool {
         let has_counts = |reading: &Reading| !reading.models.is_empty();
         let at_origin = self.restart().and_then(|it| it.origin().reading.as_ref());
@@ -224,8 +221,8 @@ impl Records {
         if self.has_started() {
             return;
         }
-        // The writer may have been installed outside a plan, and may be unable to read some files.
-        // `keep_reader` and `review_unread` track that.
+        // An operator may have installed `writer` by hand, so it is not trusted to read every file. Remember
+        // the last binary that did (the *reader*), and update the list of the files that `writer` skips.
         self.keep_reader(writer);
         if let Some(reading) = reading {
             self.review_unread(writer, reading);

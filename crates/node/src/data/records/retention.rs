@@ -11,7 +11,8 @@
 //! A copy expires at an *age* of seven days. It begins to age when its plan has ended, and the daemon
 //! adds up the time while it runs. No date is compared, so a clock that jumps deletes nothing.
 //!
-//! A copy's `binary` is the one that wrote its files.
+//! A copy's `binary` is the one that wrote its files. To remove its entry in `copy_ages_ms` resets its age,
+//! and holds it if it is a `--back-up-data` copy (`CopyKind::WholeDirectory`).
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained};
@@ -76,20 +77,21 @@ impl Records {
     /// Whether the copy may be deleted before it expires, to free disk space.
     pub(crate) fn is_spare(&self, copy: &CopyInfo) -> bool {
         let must_stay = self.is_in_use(copy) || self.is_protected(&copy.id) || self.is_held(copy);
-        self.is_of_expendable_kind(copy) && !must_stay
+        !must_stay && !self.may_be_irreplaceable(copy)
     }
 
-    fn is_of_expendable_kind(&self, copy: &CopyInfo) -> bool {
+    /// Whether the copy may be the only source of some data, although nothing marks it as held or protected.
+    fn may_be_irreplaceable(&self, copy: &CopyInfo) -> bool {
         match copy.kind {
-            CopyKind::Converted => true,
-            // The restore of a `--back-up-data` copy discards all later writes, and saves the overwritten
-            // files as a `Replaced` copy without a number. That copy may be the only place that has those
-            // writes.
-            CopyKind::Replaced => copy.id.number().is_some(),
-            // The copy from before the latest update must stay. If `update_copy` names it, `is_protected`
-            // keeps it. Otherwise it could be any copy of a binary other than the current writer.
+            // A conversion is derived from other files.
+            CopyKind::Converted => false,
+            // The restore of a `--back-up-data` copy discards all later writes. It saves the overwritten
+            // files, and with them those writes, as a `Replaced` copy without a number.
+            CopyKind::Replaced => copy.id.number().is_none(),
+            // A rollback needs the copy from before the latest update. If `update_copy` does not say which
+            // one that is, it could be any copy of a binary other than the current writer.
             CopyKind::BeforeUpdate | CopyKind::WholeDirectory => {
-                self.update_copy.is_some() || copy.binary == self.writer
+                self.update_copy.is_none() && copy.binary != self.writer
             }
         }
     }

@@ -24,17 +24,10 @@ use self::comparison::{Case, Comparison};
 
 /// What is known about the files before a rollback or a restore.
 ///
-/// The caller, `decision::other_files`, judges the files while the database runs, and again once it has
-/// stopped. It fills in this struct differently in the two cases:
-///
-/// | The database | `now` | Trials |
-/// |---|---|---|
-/// | Is running | The files after the writer's trial, whose stop stands in for the real one | The target runs on the files that the writer's trial left |
-/// | Is stopped | The files that the target will start on | Each binary runs alone on `now` |
-///
-/// The first case shows less. Its `now` is taken after a stop has already emptied the logs, so a log can
-/// be recognized only by its name, and `target_reads_less` is always false. That is why
-/// `Step::check_after_stop` judges the files again after the real stop.
+/// The files are judged twice. While the database runs, the stop in the writer's trial stands in for the
+/// real one: `now` is what that trial left, and the target runs on those files. That stop has already emptied
+/// the logs, so only their names identify them, and `target_reads_less` is always false. After the real
+/// stop, each binary runs alone on the files that the target will start on.
 pub(crate) struct Rollback<'a> {
     /// The files after the writer has exited.
     pub now: &'a OtherFiles,
@@ -94,19 +87,15 @@ impl Rollback<'_> {
     /// Returns the files that `risks` must judge: those whose content the copy lacks and, if models are
     /// restored, the logs whose content only the copy has.
     ///
-    /// Files are compared by a summary of their content (`Measure`), because a save can write equal data
-    /// as different bytes. Paths that differ only in digits, such as `wal/1` and `wal/2`, count as the
-    /// same file. The summary misses these changes:
+    /// Paths that differ only in digits, such as `wal/1` and `wal/2`, count as the same file. Files are
+    /// compared by a summary (`Measure`), because a save can write equal data as different bytes. It misses:
     ///
     /// - In JSON: renamed keys, swapped values, and new values of floats or of the outermost object's scalars.
-    /// - In other files: a change that keeps the length, the first byte and the sum of the bytes. In a
-    ///   file as small as a header, any change that keeps the length.
-    /// - In a file too large to read: a change that keeps the length, the first byte and the
-    ///   modification time.
+    /// - In other files: a change that keeps the length, the first byte and the sum of the bytes (or the
+    ///   modification time, if the file is too large to read). In a mere header, any change of equal length.
     ///
-    /// No later check finds such a change, unless it lowers a record count after the start. The host
-    /// copies the live files before every start, so an operator can recover the change until that copy
-    /// expires.
+    /// Unless such a change lowers a record count, it goes unseen, and survives only in the copy that the
+    /// host makes before the start.
     pub(crate) fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
         // `is_common` marks a file that does not depend on the release: every version reads it, or
@@ -150,21 +139,15 @@ impl Rollback<'_> {
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
     }
 
-    /// Returns the *safe* entries: those in which the target will not ignore anything that clients write
-    /// from now on. The caller computes them while the database runs, to avoid repeating both trials
-    /// after its stop. The result is valid only if `risks` returns nothing.
+    /// Returns the *safe* entries: those that have content after the writer's trial, and in which the target
+    /// will not ignore later writes. Valid only if `risks` returns nothing.
     ///
-    /// An entry that is empty after the writer's trial is never safe.
+    /// For example, both binaries open `graph/` in the rehearsal, and clients then change `graph/1`. The entry
+    /// is safe, so the caller need not repeat both trials while the node is down. It still repeats them for a
+    /// suspect that is outside the safe entries, or is named like a log.
     ///
-    /// After the stop, the caller skips `risks` if every suspect is in a safe entry and none
-    /// `has_wal_name`. That shortens the downtime, and rests on two assumptions:
-    ///
-    /// - The target treats later content as it treated the content in its trial, so it empties no file.
-    /// - A safe entry holds no log whose name `has_wal_name` fails to recognize. The writer's stop
-    ///   normally empties such a log, which leaves its entry empty and so not safe. The assumption fails
-    ///   if the log keeps a header, or shares its entry with other content.
-    ///
-    /// If either assumption is wrong, the loss goes unseen, like the changes that `suspects` misses.
+    /// This shortcut misses a loss if the target empties a file that it kept in its trial. It also misses a
+    /// log with an unusual name whose entry is not empty after a stop, for example because it keeps a header.
     pub(crate) fn safe_entries(&self) -> BTreeSet<String> {
         let comparison = Comparison::of(self);
         let mut entries = self.after_writer.map(filled_entries).unwrap_or_default();

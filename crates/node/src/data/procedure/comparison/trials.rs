@@ -32,10 +32,10 @@ impl<H: DataHost> Check<'_, H> {
 
     /// Finds out how many of the missing records a rollback would recover.
     ///
-    /// `actual` is the count of the running database. Each *part* of `expected` holds the counts that a
-    /// group of models should have. `verdict` is the result of a first comparison of the two. For each part
-    /// that has lost records, this runs a control trial on the part's `source` (the copy that a rollback
-    /// would restore, and the binary that would read it), and stores the counts in the part's `control`.
+    /// For example, `actual` counts 90 metrics, a *part* of `expected` has 100, and `verdict` therefore lists
+    /// ten as missing. This runs a trial on the part's `source` (the copy that a rollback would restore, and
+    /// the binary that would read it), and stores its counts as the part's `control`. If those are 90 too, the
+    /// ten have expired. If they are 100, the restart has lost them.
     ///
     /// The trials run after `actual` was counted, so a record that had expired by then is missing from them
     /// too.
@@ -59,10 +59,8 @@ impl<H: DataHost> Check<'_, H> {
                 let trial = Trial::new(&Files::Copy(copy), &[reader]);
                 let recovered = self.recoverable(&trial, part, verdict).await?;
                 part.control = recovered.map(|it| it.only(|model| shrunk.contains(model)));
-                // If a part has a `source` but no control, the comparison assumes that a rollback would
-                // recover its records, and fails the node. After a restart of the same binary or a
-                // rollback, however, there is no other binary to return to. Clearing `source` makes the
-                // comparison tolerate records that may have expired, even if the trial could not run.
+                // A `source` without a control fails the node, on the assumption that a rollback would help.
+                // Here there is no other binary to return to, so tolerate records that may have expired.
                 if reader == self.binary || restart.is_rollback(self.binary) {
                     part.source = None;
                 }
@@ -85,6 +83,7 @@ impl<H: DataHost> Check<'_, H> {
         part: &Expected,
         verdict: &Verdict,
     ) -> Result<Option<Reading>, DataError> {
+        // Only `part.reading` is searched for an explanation, so it stands for both readings.
         let may_be_harmless = |loss| is_explained(loss, &part.reading, &part.reading);
         let outcome = match self.control_trial(trial).await {
             // The trial broke off. Without a control, the missing records count as lost. If expiry or a
@@ -154,6 +153,7 @@ impl<H: DataHost> Check<'_, H> {
     /// lack of memory or disk space.
     fn is_waived(&self, why: &DataError) -> bool {
         let restart = self.restart;
+        // The binary whose consent applies: the one that has started, or else the one that is about to.
         let running = match restart {
             Restart::Planned(_) => restart.task().target,
             Restart::Started(..) => restart.last_binary(),

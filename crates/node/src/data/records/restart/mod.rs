@@ -58,10 +58,8 @@ pub struct Attempts {
     /// The models in which an earlier attempt lost records. `verify` treats a lower count in them
     /// as a loss, and not as a client's deletion.
     pub(super) suspect: BTreeSet<String>,
-    /// The models whose loss an operator has accepted in any attempt. This does not let a later attempt
-    /// lose more records, which needs that attempt's own consent. It keeps the accepted loss from failing
-    /// the node later, when `verify` meets its effects: missing records that no copy can bring back,
-    /// secrets that cannot be imported, or a lower count in a `suspect` model.
+    /// The models whose loss an operator has accepted in any attempt, so that `verify` does not fail the node
+    /// for that loss later. A further loss still needs the consent of the attempt that causes it.
     pub(super) accepted: BTreeSet<String>,
     /// The copies that this restart made and still needs. Not even an operator can delete them.
     pub(super) saved: Vec<CopyId>,
@@ -70,9 +68,8 @@ pub struct Attempts {
     /// When the host first found, since the last start, that it could not check the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unchecked_since_unix_ms: Option<u64>,
-    /// When the process was last seen running before its stop. The database writes its data to disk as it
-    /// exits, so the host expects files that are newer than this. Cleared once the host has looked for
-    /// them.
+    /// When the process was last seen running before its stop. A data file that is newer shows that the
+    /// process saved its data as it exited. Cleared once the host has looked for such files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) running_at_unix_ms: Option<u64>,
     /// A process has exited, and the host could not confirm that it wrote its data to disk first.
@@ -274,8 +271,9 @@ impl Restart {
         match &start.restores[..] {
             // Nothing is restored, so the files must already be the target's own.
             [] => self.has_own_files(target),
-            // All of the origin's files come back.
+            // The origin's copy replaces all files, which makes them the origin's binary's own.
             [_] if start.returns_to_origin() => target == self.origin().binary,
+            // The backup replaces all files too. A restore of selected models leaves the other files.
             _ => start.restores_backup,
         }
     }
