@@ -122,8 +122,8 @@ pub struct Executor {
     service_lock: Mutex<()>,
     /// Held while the units that depend on the database are stopped or started.
     dependents_lock: Mutex<()>,
-    /// After a reboot, PM2 would start the node's private copy of a shared binary, but the running PM2
-    /// still starts the shared file. Reported in the node's status.
+    /// PM2's saved list, which it starts after a reboot, names the node's private copy of a shared binary,
+    /// while the running PM2 still starts the shared file. Reported in the node's status.
     has_saved_list_edit: AtomicBool,
     /// Why a reboot may leave the database down, with the remedy. Reported in the node's status.
     boot_warning: watch::Sender<Option<String>>,
@@ -256,6 +256,7 @@ impl Executor {
                 only_running,
             } => self.wait_for_clients(*timeout, *only_running).await,
             Effect::Undrain => self.undrain().await,
+            // Before a reboot or the restore of a database backup, the flush exports the secrets.
             Effect::Flush {
                 timeout,
                 for_reboot: true,
@@ -299,6 +300,7 @@ impl Executor {
                 steps_aside,
                 timeout,
             } => {
+                // A start has failed behind the firewall rules, so this last attempt runs without them.
                 if *steps_aside {
                     self.begin_unfenced_attempt(*digest).await;
                 }

@@ -35,7 +35,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the `host:port` of each database that this one sends its writes to.
 pub(super) fn replication_targets(state: &State) -> Vec<String> {
-    peer_arguments(state.last_launch().filter(|_| state.replicates))
+    if !state.replicates {
+        return Vec::new();
+    }
+    peer_arguments(state.last_launch())
 }
 
 /// Waits until the database has sent its last writes to its peers. Aegis sends a write only after it
@@ -51,12 +54,14 @@ pub(super) fn replication_targets(state: &State) -> Vec<String> {
 /// | Is idle | At once |
 pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
     let (targets, began) = (replication_targets(state), Instant::now());
-    // The wait needs the database's port from `restart_coverage`, which is set only during a planned
-    // restart. There is nothing to wait for if the database sends its writes to no peer.
-    let coverage = state.restart_coverage.as_ref();
-    let Some(coverage) = coverage.filter(|_| !targets.is_empty()) else {
+    // `restart_coverage` holds the listener's settings during a planned restart, including the database's
+    // port.
+    let Some(coverage) = &state.restart_coverage else {
         return;
     };
+    if targets.is_empty() {
+        return;
+    }
     let Ok(Some(process)) = site.process.find_process().await else {
         return;
     };
@@ -94,13 +99,11 @@ pub(crate) async fn local_settings(
     let database = resolve_one(address).await?;
     let bind = launch.and_then(|launch| CommandLine::of(launch).host);
     let bind = bind.unwrap_or(database.ip()).to_canonical();
-    // `refuses_clients` states whether the listener can shut clients out. Its firewall rules must still
-    // admit the daemon, which they recognize by its source address on the loopback interface. That works
-    // only if the daemon reaches the database at an address that is in an IP family which the database
-    // binds, is not IPv4-mapped, and is local.
-    let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
-        && database.ip() == database.ip().to_canonical()
-        && is_local_address(database.ip());
+    // The listener can shut clients out only if its firewall rules can still admit the daemon. They
+    // recognize the daemon by its source address on the loopback interface.
+    let binds_family = bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED;
+    let is_ipv4_mapped = database.ip() != database.ip().to_canonical();
+    let refuses_clients = binds_family && !is_ipv4_mapped && is_local_address(database.ip());
     Ok(ListenerSettings {
         database,
         bind,
@@ -136,9 +139,10 @@ fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
 /// HTTP client's usual timeout applies.
 pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
     let accepts = site.adapter.accepts_replication();
-    match last_seen {
-        true => !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false))),
-        false => accepts.await == Some(true),
+    if last_seen {
+        !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false)))
+    } else {
+        accepts.await == Some(true)
     }
 }
 

@@ -110,8 +110,8 @@ impl Protector {
         abandoned.map_err(Objection::Failed)?;
         // Record the exit of the database's process now. The host reads the vault's files to learn whether
         // that process held secrets that are now lost, and the backup may replace those files.
-        let needs_export = true;
-        if let Err(why) = Box::pin(procedure::catch_up(&mut session, needs_export)).await {
+        let keeps_export = true;
+        if let Err(why) = Box::pin(procedure::catch_up(&mut session, keeps_export)).await {
             tracing::warn!(%why, "cannot record the database's exit before the restore");
         }
         Ok(())
@@ -141,23 +141,22 @@ async fn rehearse(
     let mut outcome =
         DataOutcome::from_rehearsal(&findings, session.observations.will_fail_requests);
 
+    let notes = &mut outcome.notes;
     if prepared.is_checked {
+        // If the plan changes the database's settings, test that both binaries start with them.
         let tried = Box::pin(session.try_settings(task)).await;
         settings_notes.extend(tried.map_err(|objection| session.explain(task, objection))?);
-        outcome
-            .notes
-            .extend(untested_version_note(session.site, task));
+        notes.extend(untested_version_note(session.site, task));
         if !task.is_rollback {
-            let notes = session.store_notes().await;
-            outcome.notes.extend(notes.iter().map(NodeFinding::notice));
+            // These warn about the directory in which the copies are stored.
+            notes.extend(session.store_notes().await.iter().map(NodeFinding::notice));
         }
     }
+    // A load balancer moves the clients during the drain, and their unreplicated writes stay on that node.
     if session.site.strands_writes().await {
-        outcome.notes.push(NodeFinding::strands_writes());
+        notes.push(NodeFinding::strands_writes());
     }
-    outcome
-        .notes
-        .extend(settings_notes.iter().map(NodeFinding::notice));
+    notes.extend(settings_notes.iter().map(NodeFinding::notice));
     Ok(outcome)
 }
 
@@ -178,16 +177,15 @@ async fn protect(
         // start lock alone keeps it down.
         stays_down: prepared.is_checked
             && session.site.process.check_can_stay_stopped().await.is_ok(),
+        // A listener is storing the peers' writes.
         holds_writes: session.state.restart_coverage.is_some(),
+        // If the start fails, it may be repeated without the firewall rules.
         may_step_aside: session.state.records.may_step_aside(),
     };
-    let mut outcome = DataOutcome {
-        protection,
-        ..DataOutcome::from_findings(&prepared.findings)
-    };
-    outcome
-        .notes
-        .extend(settings_notes.iter().map(NodeFinding::notice));
+    let mut outcome = DataOutcome::from_findings(&prepared.findings);
+    outcome.protection = protection;
+    let notes = settings_notes.iter().map(NodeFinding::notice);
+    outcome.notes.extend(notes);
     Ok(outcome)
 }
 
@@ -221,6 +219,7 @@ async fn compare(session: &mut Session<'_>, work: Option<&Work>) -> Result<DataO
     if let Some(lead) = work.and_then(Work::comparison_lead) {
         session.count_not_before = Some(Instant::now() + lead.as_duration());
     }
+    // If this restart has given Aegis its first user, the count needs that user's login.
     session.adopt_first_administrator().await;
 
     // `verify` ends the restart, so read these first.
@@ -241,10 +240,8 @@ async fn compare(session: &mut Session<'_>, work: Option<&Work>) -> Result<DataO
     if let Some(copy) = restart_copy {
         outcome.notes.extend(session.describe_copy(copy).await);
     }
-    let removed_by_restore = session.take_removed().await;
-    outcome
-        .notes
-        .extend(removed_by_restore.map(NodeFinding::notice));
+    let removed_by_restore = session.take_removed().await.map(NodeFinding::notice);
+    outcome.notes.extend(removed_by_restore);
     Ok(outcome)
 }
 

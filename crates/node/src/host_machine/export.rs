@@ -19,6 +19,9 @@ use super::ledger::Work;
 use super::reports;
 use crate::data::procedure::RebootNote;
 
+/// The notes of this module only inform the operator, so they do not pause the plan.
+const PAUSES_PLAN: bool = false;
+
 /// Whether the work makes its export during `Draining`.
 pub(super) fn is_needed(work: &Work) -> bool {
     work.intent.goal == Goal::Drain || work.intent.backup_to_restore.is_some()
@@ -50,11 +53,8 @@ pub(super) fn report_failure(context: &mut StepContext, failure: &Failure) {
         return report_notes(context, vec![NodeFinding::notice(&failure.detail)], None);
     }
     let note = RebootNote::NotExported(DataError::failed(&failure.detail));
-    report_notes(
-        context,
-        vec![NodeFinding::notice(&note)],
-        Some(note.outlook()),
-    );
+    let notes = vec![NodeFinding::notice(&note)];
+    report_notes(context, notes, Some(note.outlook()));
 }
 
 /// Reports data that was lost in a restart outside an update, such as a reboot. An operator must normally
@@ -66,7 +66,7 @@ pub(super) fn report_loss(context: &mut StepContext, lost: LostData) {
         is_needed(work) && !work.is_answered() && policy.is_some_and(|it| it.accepts(&lost.model))
     });
     let report = if is_accepted {
-        Report::data(vec![NodeFinding::notice(&lost)], false)
+        Report::data(vec![NodeFinding::notice(&lost)], PAUSES_PLAN)
     } else {
         Report::Noticed(Notice::DataLost(lost))
     };
@@ -75,6 +75,6 @@ pub(super) fn report_loss(context: &mut StepContext, lost: LostData) {
 
 /// Reports `notes` to the cluster. `outlook` states whether a reboot would keep the data.
 fn report_notes(context: &mut StepContext, notes: Vec<NodeFinding>, outlook: Option<Outlook>) {
-    reports::report(context, Report::data(notes, false));
+    reports::report(context, Report::data(notes, PAUSES_PLAN));
     reports::attach_outlook(context, outlook);
 }

@@ -136,15 +136,8 @@ pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Optio
     }
 }
 
-/// Whether this database may be unhealthy because the other nodes are. That requires most of the others to
-/// be unhealthy (a `Spread` other than `Local`), and one of these signs that the release is not at fault:
-///
-/// - One of the unhealthy nodes has not been changed by the plan, so the release cannot have broken it.
-/// - This member has caught up. A group that replicates while its health checks fail has raised an alarm
-///   that affects all members.
-/// - This member is being rolled back, and cannot become healthy without the others.
-///
-/// `is_cluster_wide` covers the first two.
+/// Whether this database may be unhealthy because most other nodes are. The release may have broken those
+/// too, so their state alone does not excuse it.
 fn depends_on_unhealthy_nodes(context: &StepContext, probe: &HealthProbe) -> bool {
     let applied = context.memory.applied.as_ref();
     let spread = applied.map_or(Spread::Local, |applied| applied.spread);
@@ -152,8 +145,10 @@ fn depends_on_unhealthy_nodes(context: &StepContext, probe: &HealthProbe) -> boo
     let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
     // If the release has broken most of the group, the first member that is rolled back cannot form a
     // quorum alone. It stays unhealthy until others are rolled back too.
-    let awaits_others = replication.is_some()
-        && spread != Spread::Local
-        && context.work().is_some_and(Work::is_rollback);
+    let are_most_unhealthy = spread != Spread::Local;
+    let is_rollback = context.work().is_some_and(Work::is_rollback);
+    let awaits_others = replication.is_some() && are_most_unhealthy && is_rollback;
+    // The cause is cluster-wide if a node that the plan has not changed is unhealthy too, or if the group
+    // still replicates, which points to an alarm that fails every member's health check.
     spread.is_cluster_wide(is_caught_up) || awaits_others
 }

@@ -10,10 +10,18 @@
 //! - `exit_rollback`, if a release has failed its update and could not be rolled back, because a stop would
 //!   have lost data in its memory. The restore begins when that release's process exits.
 //!
-//! The data checks come first, and refuse a restore that would lose data. A restore then has four
-//! parts: copy the binary next to the install path (prepare), rename it into place (swap), stop the
-//! database, and start it again. If the database recovers before the stop, the restore is abandoned
-//! and the swap is undone. Progress is stored in `Ledger::recovery`.
+//! The data checks come first, and refuse a restore that would lose data. `Ledger::recovery` then moves
+//! through these states of `IsolatedRecovery`, which despite its name serves all three cases:
+//!
+//! ```text
+//! Restoring: Prepare -> Swap -> Stop -> Start ---> Restored (also after a failure)
+//!                        |       |
+//!                        |       +--> Undoing ---> Healed
+//!                        +-----------------------> Healed
+//! ```
+//!
+//! `Prepare` copies the binary next to the install path, and `Swap` renames it into place. The lower
+//! branches abandon the restore, because the database has recovered before its stop.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::Generation;
@@ -74,7 +82,7 @@ pub(super) fn begin_restore(
     probe: &HealthProbe,
     digest: Option<Digest>,
 ) -> Flow {
-    let digest = digest.filter(|digest| {
+    let to_restore = digest.filter(|digest| {
         probe.database.installed != Some(*digest)
             && !data_loss::rollback_loses_writes(context, *digest)
     });
@@ -82,7 +90,7 @@ pub(super) fn begin_restore(
     context.memory.recovery.stage = RestoreStage::Unchecked {
         previous: context.ledger.recovery,
     };
-    context.ledger.recovery = Some(match digest {
+    context.ledger.recovery = Some(match to_restore {
         Some(digest) => IsolatedRecovery::Restoring {
             part: RestorePart::Prepare,
             digest,
@@ -141,6 +149,7 @@ fn abandon_restore(context: &mut StepContext, part: RestorePart, probe: &HealthP
         // The database has recovered. The state `Healed` records that, so that the host does not start
         // another restore if the database briefly fails again.
         _ if probe.responds() => Some(IsolatedRecovery::Healed),
+        // The database has not recovered, so a later recovery may start over.
         _ => None,
     };
     Flow::Continue
@@ -149,11 +158,8 @@ fn abandon_restore(context: &mut StepContext, part: RestorePart, probe: &HealthP
 /// Runs the next part of undoing the swap of an abandoned restore: prepares the running binary, `digest`,
 /// and swaps it back into place.
 pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Digest) -> Flow {
-    let installed = context
-        .memory
-        .probe
-        .as_ref()
-        .and_then(|probe| probe.database.installed);
+    let probe = context.memory.probe.as_ref();
+    let installed = probe.and_then(|probe| probe.database.installed);
     if part == UndoPart::Done || installed == Some(digest) {
         context.ledger.recovery = Some(IsolatedRecovery::Healed);
         context.ledger.binaries.swapped = false;
@@ -251,10 +257,10 @@ fn handle_restore_failure(
     failure: &Failure,
     digest: Digest,
 ) {
-    let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
+    let is_temporary = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
     let is_fenced = context.ledger.data.holds_writes;
     match effect {
-        Effect::Data(_) if may_pass => postpone_restore(context),
+        Effect::Data(_) if is_temporary => postpone_restore(context),
         // The start failed while the firewall rules shut clients out, and those rules may be the cause.
         // `steps_aside` is set for a start that already ran without them.
         Effect::Start {
@@ -314,8 +320,6 @@ fn report_outcome(context: &mut StepContext, restored: Option<Digest>, outcome: 
         let detail = format!("while it had no quorum, this host {outcome}");
         Notice::ActedIsolated { detail }
     } else {
-        // The only other reason for a restore is a binary that was installed outside a plan and is
-        // unhealthy.
         let detail = format!(
             "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
         );

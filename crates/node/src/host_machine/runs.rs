@@ -118,10 +118,15 @@ impl LastExit {
 }
 
 impl Tally {
-    /// Returns the tally after `run`, given the tally before it. The tally starts over if this host started
-    /// `run`, or if `run` is a possible crash of a different binary than the one counted so far.
+    /// Returns the tally after `run`, given the tally before it. `None` is a count of zero.
+    ///
+    /// For example, binary A crashes twice under PM2: the count is 2. If this host then starts A, it is 0.
+    /// If an operator instead starts B, which crashes, it is 1, for B.
     fn add(before: Option<Self>, run: &Run) -> Option<Self> {
-        let before = before.filter(|_| run.started_by == Starter::Other);
+        let before = match run.started_by {
+            Starter::Other => before,
+            Starter::Recovery | Starter::Plan => None,
+        };
         if !run.may_have_crashed {
             return before;
         }
@@ -132,6 +137,7 @@ impl Tally {
         })
     }
 
+    /// Returns the tally's count, or 0 if the tally is of another binary.
     fn count_for(tally: Option<Self>, binary: Option<Digest>) -> u32 {
         let tally = tally.filter(|tally| tally.binary == binary);
         tally.map_or(0, |tally| tally.count)
@@ -203,11 +209,11 @@ impl Runs {
     /// Marks the latest run's exit as a possible crash, which adds it to `crash_count`. Returns false if
     /// that exit was counted before, or if there is no run.
     pub(super) fn record_possible_crash(&mut self) -> bool {
-        let counted = self.tally().map(|tally| tally.latest);
+        let last_counted = self.tally().map(|tally| tally.latest);
         let Some(run) = self.runs.last_mut() else {
             return false;
         };
-        let is_new = counted.is_none_or(|counted| !counted.is_same_process(&run.process));
+        let is_new = last_counted.is_none_or(|it| !it.is_same_process(&run.process));
         run.may_have_crashed |= is_new;
         is_new
     }

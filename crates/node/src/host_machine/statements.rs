@@ -65,7 +65,7 @@ pub(super) struct Tracker {
     counters: Counters,
     process: Option<Process>,
     history: History,
-    /// The update for whose soak the history was last cleared.
+    /// The update for whose soak the history (not the database) was last restarted from zero.
     restarted_for: Option<Generation>,
     /// The latest milestone, and when it was reached.
     milestone: Option<(Generation, Milestone)>,
@@ -76,28 +76,28 @@ impl Tracker {
     /// Adds the statements since the last reading to the history, except those that the daemon has sent
     /// itself (`Counters::own`). The first reading of a soak only clears the history.
     ///
-    /// `soaked` is the generation of the current update if that update has reached its soak and still has
-    /// a judgement to come.
-    fn record(&mut self, counters: Counters, process: Option<Process>, soaked: Option<Generation>) {
+    /// `judged` is the current update, from the start of its soak until its last judgement.
+    fn record(&mut self, counters: Counters, process: Option<Process>, judged: Option<Generation>) {
         let own = counters.own.minus(self.counters.own);
-        let is_first_in_soak = soaked.is_some() && self.restarted_for != soaked;
+        let is_first_in_soak = judged.is_some() && self.restarted_for != judged;
         // A new database process counts from zero, so the last reading can be subtracted only if it came
         // from the same process.
         let continues_last_reading =
             self.process == process && counters.all.total >= self.counters.all.total;
         if is_first_in_soak {
-            self.restarted_for = soaked;
+            self.restarted_for = judged;
             self.history = History::default();
         } else if continues_last_reading {
             self.history
                 .record(counters.all.minus(self.counters.all).minus(own));
-        } else if soaked.is_none() {
+        } else if judged.is_none() {
             // The database has restarted outside a soak, as in a rollback. Clear the history. Otherwise
             // the failures of the rolled-back release would enter the next update's baseline, and would
             // hide that update's failures.
             self.history = History::default();
             self.history.record(counters.all.minus(own));
         }
+        // After a crash in the soak, the history stays, and counting resumes from this reading.
         self.counters = counters;
         self.process = process;
     }
@@ -124,6 +124,7 @@ impl Tracker {
 
     /// Compares the statements since the start of the soak with `baseline`.
     fn judge(&self, generation: Generation, baseline: Baseline) -> Judgement {
+        // False until the soak's first reading. Before it, the history is still that of the old binary.
         let is_counting = self.restarted_for == Some(generation);
         // For a canary's second judgement, first compare only the most recent statements with the
         // baseline. In the whole history, a long healthy period could hide new failures.
@@ -157,6 +158,7 @@ impl Host {
         } else {
             READ_INTERVAL
         };
+        // A milestone that was reached after the last attempt makes a reading due at once.
         let is_due =
             |at_ms: u64| at_ms < tracker.milestone_ms || now_ms.saturating_sub(at_ms) >= interval.0;
         // Take no reading during the restart. These steps include the replay, whose statements must not
@@ -180,10 +182,8 @@ impl Host {
 /// Returns how long the active plan wants this node's statements watched: not at all (`Off`), until the
 /// end of the soak (`Soak`), or until the plan moves on from its canaries (`Canary`).
 fn watch(memory: &Memory) -> Watch {
-    memory
-        .applied
-        .as_ref()
-        .map_or(Watch::Off, |it| it.statements)
+    let applied = memory.applied.as_ref();
+    applied.map_or(Watch::Off, |it| it.statements)
 }
 
 const fn is_updated(work: &Work) -> bool {
@@ -196,7 +196,7 @@ pub(super) fn handle_reading(
     at_ms: u64,
     reading: Result<Counters, Unread>,
 ) {
-    let soaked = context
+    let judged = context
         .work()
         .filter(|it| it.statement_baseline.is_some())
         .filter(|it| it.phase == Phase::At(Step::Soaking) || is_updated(it))
@@ -207,7 +207,7 @@ pub(super) fn handle_reading(
     tracker.is_supported = reading != Err(Unread::Unsupported);
     if let Ok(counters) = reading {
         tracker.read_ms = Some(at_ms);
-        tracker.record(counters, process, soaked);
+        tracker.record(counters, process, judged);
     }
 }
 

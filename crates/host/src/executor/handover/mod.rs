@@ -15,6 +15,9 @@
 //! - `Lent`: the node has handed over, keeps its claim, and takes the role back after the plan.
 //! - `Displaced`: the node still has its claim, but the hand-back has failed.
 //!
+//! For example, db1 is `Leader`. A roll drains it, so it hands over to db2 and becomes `Lent`. db2 leads, but
+//! stays `Follower`. After the plan, db1 takes the role back and is `Leader` again.
+//!
 //! Each transfer is stored in a file before it is requested. If a cancelled plan or a daemon
 //! restart interrupts it, the next health sample starts a task that completes or aborts it.
 
@@ -44,6 +47,9 @@ use super::Executor;
 const ABORT_AFTER: Duration = Duration::from_secs(10);
 /// How long a former leader may take, after its plan, to become healthy and ready for the hand-back.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// As the address in a query of a role, selects this host's database instead of a peer.
+const THIS_DATABASE: Option<&str> = None;
 
 /// The executor's handle on the `Tracker`.
 pub(super) struct Handovers {
@@ -213,7 +219,7 @@ impl Tracker {
         // Finish an interrupted transfer before reading the role. During a transfer, the leader already
         // reports that it is a follower.
         self.finish_interrupted(context, time_limit).await?;
-        let is_leader = match http.leads(None).await {
+        let is_leader = match http.leads(THIS_DATABASE).await {
             Ok(is_leader) => is_leader,
             // The database does not report its role, but a peer leads it. Treat it as a follower, so that a
             // broken follower can still be restarted.
@@ -273,7 +279,8 @@ impl Tracker {
         // Once the plan has ended and some node leads, this database no longer has the only current data.
         if self.record.is_former_leader
             && facts.active_plans.is_empty()
-            && (http.is_known_leader(None).await || http.has_leading_peer(&context.peers).await)
+            && (http.is_known_leader(THIS_DATABASE).await
+                || http.has_leading_peer(&context.peers).await)
         {
             self.record.is_former_leader = false;
         }
@@ -313,10 +320,9 @@ impl Tracker {
         } else if !facts.active_plans.is_empty() {
             self.displaced_in_plan = Some(Instant::now());
         }
-        // A `Displaced` node that is seen to lead normally becomes `Leader`. Just after a plan, however, it
-        // may lead only as the successor of a node whose hand-back is still to come. If it became `Leader`
-        // then, it would lose its claim at that hand-back. Its role is therefore ignored until the time for
-        // a hand-back has passed.
+        // A `Displaced` node that leads normally becomes `Leader`. But suppose that db1 is `Displaced`, and
+        // db2 hands over to it in a later plan. As `Leader`, db1 would become `Follower` at db2's hand-back,
+        // and lose its claim. So after a plan, ignore its role for as long as a hand-back can take.
         let is_role_final = self
             .displaced_in_plan
             .is_none_or(|at| at.elapsed() > HAND_BACK_TIMEOUT + ABORT_AFTER);
@@ -324,7 +330,7 @@ impl Tracker {
         // The sample may be older than the last transfer, so ask the database again before any change.
         if is_role_final
             && observed.is_leader.is_some_and(would_change)
-            && let Ok(is_leader) = http.leads(None).await
+            && let Ok(is_leader) = http.leads(THIS_DATABASE).await
         {
             *standing = standing.with_role(is_leader, facts);
         }

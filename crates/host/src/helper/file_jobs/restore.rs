@@ -31,15 +31,16 @@ use crate::helper::other_files::Scope;
 /// listed until they have been reported to the operator as part of a plan's result.
 pub(crate) const REMOVED_FILE: &str = "removed";
 
-/// Returns a predicate for the paths to restore. `None` selects every path, and each name selects these:
+/// Returns a predicate for the paths to restore. If `names` is `None`, it selects every path.
 ///
-/// - A model's name: the paths in which the model is stored.
-/// - `other-files`, which an operator passes: every path that belongs to no model.
-/// - `./ENTRY`, which the daemon's data checks pass: the paths of that top-level entry that the checks have
-///   examined (`Scope`). For example, `./oplog` selects `oplog/1`, but not the temporary `oplog/2.tmp`.
+/// | Name | Selects | Example |
+/// |---|---|---|
+/// | A model | The model's paths | `timeseries` selects `timeseries/hot` and `timeseries/cold/1` |
+/// | `other-files` | Every path of no model | `oplog/1`, `oplog/2.tmp`, `vault/key` |
+/// | `./ENTRY` | The entry's paths in `Scope` | `./oplog` selects `oplog/1`, but not `oplog/2.tmp` |
 ///
-/// Both `timeseries` and `./timeseries` select `timeseries/cold`. It must be restored with its model,
-/// because Aegis moves points between that directory and the rest of the model's files.
+/// `Scope` is what the data checks examine file by file, because no record count covers it. It omits
+/// temporary files and the vault.
 pub(super) fn selector(
     adapter: &Adapter,
     names: Option<&BTreeSet<String>>,
@@ -49,8 +50,10 @@ pub(super) fn selector(
     move |path: &Path| {
         let Some(names) = names else { return true };
         let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
+        // `model_of` returns `other-files` for a path of no model.
+        let is_model_named = names.contains(model_of(&model_files, path));
         let is_examined = scope.as_ref().is_some_and(|it| it.contains(path));
-        names.contains(model_of(&model_files, path)) || (is_examined && names.contains(&entry))
+        is_model_named || (is_examined && names.contains(&entry))
     }
 }
 

@@ -22,12 +22,13 @@ const CHECK_RETRY_MIN: Duration = Duration::from_secs(2);
 /// If the check keeps failing and its retries are this far apart, the host marks the replacement as examined
 /// anyway, so that the operator does not wait for the leader's advice indefinitely.
 const GIVE_UP_PAUSE: Duration = Duration::from_secs(8);
-/// The pause after the check of a replacement is at least this many times as long as the check took.
+/// Limits the load of the checks: one that took 3 s is followed by a pause of at least 60 s.
 const CHECK_PAUSE_FACTOR: u32 = 20;
 
 impl RunMonitor<'_> {
-    /// Checks whether a replacement can read the data, if that is due, and marks the binaries as examined.
-    /// While a plan has work for this node, the mark is set without a check.
+    /// Runs `step`, which checks whether a replacement can read the data, if that is due. Then marks the
+    /// binaries as examined, unless the check has failed with a temporary error and is retried soon. While a
+    /// plan has work for this node, the mark is set without a check.
     pub(super) async fn check_replacement(&mut self, step: FollowUp) {
         if has_plan_work(self.protector) {
             return self.record_examined();
@@ -36,6 +37,7 @@ impl RunMonitor<'_> {
             return;
         }
         let began = Instant::now();
+        let least_pause = || began.elapsed() * CHECK_PAUSE_FACTOR;
         let will_retry_soon = match try_preemptible_step(self.protector, step).await {
             Ok(Attempt::Postponed) => return,
             Ok(Attempt::Done) => {
@@ -45,13 +47,11 @@ impl RunMonitor<'_> {
             Err(why) => {
                 tracing::warn!(%why, "cannot check whether the replaced binary reads the data");
                 let pace = &mut self.replacement_pace;
-                let pause = pace.back_off(CHECK_RETRY_MIN, CHECK_INTERVAL);
-                let pause = pause.max(began.elapsed() * CHECK_PAUSE_FACTOR);
-                why.may_pass() && pause < GIVE_UP_PAUSE
+                let backoff = pace.back_off(CHECK_RETRY_MIN, CHECK_INTERVAL);
+                why.may_pass() && backoff.max(least_pause()) < GIVE_UP_PAUSE
             }
         };
-        let pause = began.elapsed() * CHECK_PAUSE_FACTOR;
-        self.replacement_pace.extend_to(pause);
+        self.replacement_pace.extend_to(least_pause());
         if !will_retry_soon {
             self.record_examined();
         }
@@ -62,14 +62,10 @@ impl RunMonitor<'_> {
     fn replacement_interval(&self) -> Duration {
         let state = self.protector.state_file.published();
         let unreadable = state.and_then(|it| it.records.status().unreadable);
-        if let Some(unreadable) = unreadable
-            && self
-                .probed
-                .is_some_and(|it| it.running == unreadable.binary)
-        {
-            return SKIPPED_FILES_INTERVAL;
+        match (unreadable, self.probed) {
+            (Some(it), Some(probed)) if it.binary == probed.running => SKIPPED_FILES_INTERVAL,
+            _ => CHECK_INTERVAL,
         }
-        CHECK_INTERVAL
     }
 
     /// Marks the running and the installed binary as examined.

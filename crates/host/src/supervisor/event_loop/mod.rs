@@ -47,11 +47,13 @@ pub(crate) struct SupervisorLoop {
     /// include it.
     expected_digest: Option<Digest>,
     backoff: Backoff,
+    /// *Holds* (delays) the start of a database that exited as its group's primary. It would start as the
+    /// primary again with stale data, and its replicas would copy that data.
     leader_guard: LeaderGuard,
     /// When the database is next started automatically.
     start_at: Option<Instant>,
-    /// How many automatic starts have followed an exit. The repeated attempts of a held start do not
-    /// count.
+    /// How many automatic starts have followed an exit. The repeated attempts while `leader_guard` holds
+    /// a start do not count.
     restarts: u64,
     last_exit: Option<ProcessExit>,
     /// Why the last start failed, was held, or fell back to a saved binary.

@@ -19,10 +19,10 @@ pub(super) fn add_exit_losses(
     mut losses: Vec<Loss>,
     survivors: Option<&BTreeSet<String>>,
 ) -> Vec<Loss> {
-    // The host may export the models in memory before the stop, and import them after the start. If it
-    // does, `left_by_export` is set, and it is no loss that the target cannot read these models from the
-    // files. `lost_with_process` below adds the records that the export leaves out.
-    if facts.left_by_export.is_some() {
+    // If the host exports the models in memory, such as the secrets, the target need not read them from the
+    // files. Only what the export leaves out is lost, and `lost_with_process` adds that.
+    let has_export = facts.left_by_export.is_some();
+    if has_export {
         losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
     }
     let unsaved = match facts.counted() {
@@ -52,15 +52,14 @@ fn moved_writes(facts: &Facts) -> Option<Loss> {
 /// Adds a possible loss of time series points, for a running database without a data directory. The host
 /// can count only the points of registered metrics, so it never assumes that such a database is empty.
 ///
-/// An automatic rollback has no consent, so this possible loss would block all automatic rollbacks of such
-/// a database. For an automatic rollback, the points are therefore added only if other losses block it
-/// anyway. The refusal then names all the consent that the operator needs.
+/// An automatic rollback has no consent, so this guess alone would block every one of them. It gets the
+/// points only if other losses block it anyway, so that the refusal names all the consent that is needed.
 fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
     let may_have_points = facts.layout.storage == Storage::Memory
         && facts.situation == Situation::Verified
         && facts.live != Live::Stopped;
-    let would_block_recovery = facts.task.policy.recovery && losses.is_empty();
-    if !may_have_points || would_block_recovery {
+    let would_be_only_obstacle = facts.task.policy.recovery && losses.is_empty();
+    if !may_have_points || would_be_only_obstacle {
         return losses;
     }
     merge(losses, vec![Loss::new(POINTS_MODEL, Amount::Uncounted)])
@@ -85,7 +84,8 @@ pub(super) fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         (Live::Stopped, _) => Ok(Vec::new()),
         // The next process starts empty, so every record is lost.
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
-        // The count has failed, so any of these models may have records.
+        // The count has failed, so any model may have records. `restorable` are the models that normally
+        // have files, and `in_other_files` are those of them that only later database versions have.
         (Live::Uncounted { .. }, Storage::Memory) => {
             let stored = &facts.layout.restorable - &facts.layout.in_other_files;
             let models = &stored | &facts.layout.in_memory;

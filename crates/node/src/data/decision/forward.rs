@@ -1,19 +1,14 @@
 //! Proposes how to start the database in an update or a plain restart, and lists the data that the start
 //! would lose. The host decides twice: in the rehearsal while the node serves, and after the drain.
 //!
-//! A *conversion* rewrites a model in a form that an older binary reads. A start may need one in two cases:
-//!
-//! - The start is a downgrade.
-//! - An earlier attempt at this restart converted data, and then failed its checks. The host restores the
-//!   unconverted files before the next start, which *undoes* that conversion. The target may be unable to
-//!   read those files without a new conversion.
-//!
-//! `propose` takes the first of these cases that applies:
+//! A *conversion* rewrites a model in a form that an older binary reads, as in a downgrade. If the converted
+//! node then fails its checks, the host restores the unconverted files before the next attempt. That attempt
+//! *undoes* the conversion, and may need a new one.
 //!
 //! | Case | Runs a trial | Losses |
 //! |---|---|---|
-//! | `--skip-rehearsal` is set, with consent for any undone conversion | No | What earlier attempts lost |
-//! | The node is drained, and the rehearsal's result still applies | No | None |
+//! | Drained and rehearsed, with no new loss and nothing to convert | No | None |
+//! | `--skip-rehearsal`, with consent for any undone conversion | No | What earlier attempts lost |
 //! | Otherwise | Yes | What the target cannot read, and what is not saved to disk |
 
 use aegis_updates_model::data::{Consent, Loss, Objection, Start, does_not_start, merge};
@@ -36,8 +31,8 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     }
     match evidence::gather(facts) {
         Ok(evidence) => after_trial(facts, evidence, known_losses),
-        // The refusal `NotRehearsed` advises `--skip-rehearsal`, which here also needs `--accept-loss`, so
-        // advise both. If another trial has suggested a loss, that is bad advice, and `decide` removes it.
+        // The trial cannot run, and `--skip-rehearsal` alone would be refused too, so name the missing
+        // consent as well. But do not advise skipping if another trial has already suggested a loss.
         Err(Stop::Objection(Objection::NotRehearsed(why)))
             if let Some(consent) = missing_consent
                 && !facts.has_seen_shortfall() =>

@@ -1,12 +1,16 @@
 //! Finds the stored data that the target does not read.
 //!
-//! If the target counts fewer records in its trial than the live database, that alone proves no loss,
-//! because clients keep changing the live data and keys expire. The difference only prompts a second trial,
-//! which runs the writer and then the target on the same files.
+//! Suppose that the live database counts 5 keys, and the target counts 2 in its trial. That proves no loss,
+//! because clients keep changing the live data and keys expire. It prompts a second trial, which runs the
+//! writer and then the target on the same files:
 //!
-//! Data counts as unreadable if the writer reads more than the target from the same files, or if the target
-//! gets no record at all from a file. The writer may fail to start in its trial, and `Case` lists the
-//! fallbacks for that.
+//! | The writer reads | The target reads | Result |
+//! |---|---|---|
+//! | 5 | 2 | 3 keys are unreadable |
+//! | 2 | 2 | No key is unreadable. `unsaved` checks whether the other 3 exist only in memory |
+//! | Nothing, because it does not start | | See the last three variants of `Case` |
+//!
+//! A file from which the target gets no record at all is unreadable too.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -66,13 +70,13 @@ pub(crate) fn find(
 ) -> Result<Shortfall, Stop> {
     let (case, also_torn) = classify(facts, target)?;
     let torn: BTreeSet<String> = torn | &also_torn;
-    let writer = match case {
+    let writer_reading = match case {
         Case::WriterReads(writer, _) => Some(writer),
         _ => None,
     };
 
     // An unverified writer may have lost records itself, which comparing the target with it would not reveal.
-    let writer_now = what_writer_reads_now(facts, writer);
+    let writer_now = what_writer_reads_now(facts, writer_reading);
     let already_lost = damage::left_by_unverified_binary(facts, target, writer_now)?;
 
     let unread_records = match case {
@@ -85,10 +89,10 @@ pub(crate) fn find(
         Case::NoOtherReader => damage::find(facts, target)?,
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
     };
-    let skipped = skipped_by_target(facts, target, writer);
+    let skipped = skipped_by_target(facts, target, writer_reading);
     // A live record that the target lacks is either not saved yet, or saved and unreadable. Only the
     // writer's reading of the files shows which, so without it no record is reported as unsaved.
-    let unsaved = match writer {
+    let unsaved = match writer_reading {
         Some(writer) => unsaved::find(facts, target, writer, &torn)?,
         None => Vec::new(),
     };

@@ -1,13 +1,15 @@
 //! Imports the exported secrets into the database's next process, and reports those that were lost.
 //!
-//! Aegis forgets its *memory* when it restarts: the secrets in its vault, and the settings of its shield
-//! (its request filter). The module `export` saves them before a stop. The `Carry` records the holder, the
-//! export, and whether an import is due. It is *in doubt* if a holder has exited with secrets that the
-//! export may lack, as after a crash.
+//! At a restart, Aegis forgets the secrets in its vault and the settings of its request filter. The module
+//! `export` saves them before a stop. The `Carry` records the holder, the export, and whether an import is
+//! due.
 //!
-//! Aegis writes the vault to files at each change, but only some versions and configurations load those
-//! files at a start. `MemoryState` has their last write time. A process is *in use* if it has written them
-//! since its start, so the host can tell without a login that the process has stored secrets.
+//! Suppose that a client stores a secret after the export, and the holder then crashes. The carry is now *in
+//! doubt*: the export lacks that secret, but some versions of Aegis load it from the vault's files. `import`
+//! checks whether the next process has done so, and otherwise records a loss.
+//!
+//! Aegis writes the vault's files at each change, and `MemoryState` has their last write time. A process that
+//! has written them since its start is *in use*: the host knows without a login that it has stored secrets.
 
 use std::collections::BTreeSet;
 
@@ -49,6 +51,8 @@ impl<H: DataHost> Step<'_, H> {
         };
         let running = self.host.run();
         let is_alive = running.is_some_and(|run| run.is_same_as(holder.run()));
+        // `volatile` are the models that had records at the last count. After an orderly stop, that count is
+        // final, and so leaves no doubt.
         let seems_empty = holder.volatile().is_empty() && !holder.was_stopped_in_order();
         self.host.layout().storage == Storage::Memory && seems_empty && !is_alive
     }
@@ -87,7 +91,7 @@ impl<H: DataHost> Step<'_, H> {
         before: MemoryState,
         fence: Option<Fence>,
     ) -> Result<(), DataError> {
-        let waiting = self.records.carry().clone();
+        let carry_before = self.records.carry().clone();
         self.records.carry_mut().begin_import(before);
         // Store the carry before the import overwrites the vault's files. Until the carry is on disk, only
         // the write time of those files shows whether the previous process had secrets.
@@ -95,7 +99,7 @@ impl<H: DataHost> Step<'_, H> {
             // A full disk must not prevent the import, so undo `begin_import` and store again. That
             // succeeds if the earlier carry is already on disk, because `store` then writes nothing.
             Err(why) if why.is_disk_full() => {
-                *self.records.carry_mut() = waiting.clone();
+                *self.records.carry_mut() = carry_before.clone();
                 self.store().await?;
             }
             stored => stored?,
@@ -106,7 +110,7 @@ impl<H: DataHost> Step<'_, H> {
         if let Err(why) = &written
             && self.has_imported_nothing(why, before).await
         {
-            *self.records.carry_mut() = waiting;
+            *self.records.carry_mut() = carry_before;
             self.records.carry_mut().postpone_import(before);
         }
         let written = written?;
@@ -177,8 +181,8 @@ impl<H: DataHost> Step<'_, H> {
             Err(why) if why.is_interruption() || why == DataError::sealed() => return Err(why),
             Err(_) => {}
         }
-        // The query failed, or a client may have stored the secrets that it found. Rely on the rehearsal
-        // or, without one, on whether the database's version and settings keep secrets.
+        // The query failed, or a client may have stored the secrets that it found. Rely on whether `binary`
+        // kept them in its rehearsal (`survivors`) or, without one, on its version and settings.
         Ok(match self.records.survivors(binary) {
             Some(survivors) => !survivors.is_empty(),
             None => self.records.carry().keeps_secrets(),

@@ -5,8 +5,7 @@
 //! cannot be counted, do not block the restart. `remarks` turns them into *findings*, which are notes for
 //! the operator.
 //!
-//! *Consent* is an operator's acceptance of a loss, given with `--accept-loss`. `Facts::targets_copy`
-//! returns the newest copy of the files that the target wrote.
+//! *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 
 use aegis_updates_model::data::{
     Consent, CopyKind, DataError, Files, Finding, LossCause, LostData, Objection, Reading, Storage,
@@ -24,7 +23,7 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(());
         };
         // `check_room` may delete older copies to make room. It must spare `source`, the copy that this
-        // restart will restore: the target's copy in a rollback, or the one named by `--restore-copy`.
+        // restart will restore. In a rollback, that is the newest copy of files that the target wrote.
         let source = if facts.task.is_rollback {
             let whole = facts.targets_copy(CopyKind::WholeDirectory);
             whole.or(facts.targets_copy(CopyKind::BeforeUpdate))
@@ -44,10 +43,10 @@ impl<H: DataHost> Step<'_, H> {
         let policy = &facts.task.policy;
         // An automatic rollback (`recovery`) has no operator to give consent. It inherits the consent to
         // miss replicated writes from the update that it undoes.
-        let is_inherited = policy.recovery && self.records.may_miss_writes();
+        let has_inherited_consent = policy.recovery && self.records.may_miss_writes();
         let consent = match Consent::check_model(policy, REPLICATED_WRITES) {
-            Err(missing_consent) if !is_inherited => missing_consent,
-            _ => return Ok(vec![Finding::WritesNotStored(why)]),
+            Err(missing_consent) if !has_inherited_consent => missing_consent,
+            Ok(_) | Err(_) => return Ok(vec![Finding::WritesNotStored(why)]),
         };
         // There is no consent, but a database that is down is already missing the peers' writes. Refusing
         // its rollback would only prolong that, so proceed and report the loss.

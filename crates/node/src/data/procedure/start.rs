@@ -1,12 +1,13 @@
 //! The step between the stop of a database and the start of the next binary.
 //!
 //! Before the stop, the step `protect` decided which files to restore, and recorded that as the *pending*
-//! decision. Since then, the stop may have saved more records, or a client may have written. This step
-//! keeps that decision or decides again, and then copies the files and runs the restores. A restore thus
-//! discards only writes that the decision took into account, or whose loss the operator has accepted.
+//! decision. This step keeps that decision or decides again, and then copies the files and runs the restores.
 //!
-//! If the fence under which the decision was made is still up, nothing has written since. The *backup* is
-//! the copy of the whole data directory that `roll --back-up-data` makes.
+//! For example, a rollback decides to restore `documents` from a copy, which loses nothing. If the fence
+//! then breaks before the stop, a client may have added a document that the restore would discard. The host
+//! therefore decides again, on the files as the stop has left them.
+//!
+//! The *backup* is the copy of the whole data directory that `roll --back-up-data` makes.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -66,6 +67,7 @@ impl Next {
             return Self::Keep(pending);
         }
         let task = restart.task();
+        // Nothing can have written to the database since the decision.
         let is_fenced = is_unbroken(pending.fence.as_ref(), now.fence.as_ref());
         if pending.start.restores_backup {
             // Restoring a backup discards all later writes. An operator who has ordered that accepts the
@@ -78,14 +80,13 @@ impl Next {
                 Self::Decide
             };
         }
-        // The firewall rules let the `ExecStop=` command of the database's systemd unit connect, and such a
-        // connection breaks the fence. `is_same_hold` means that all other clients stayed out. The command
-        // may have written records that a rollback would lose.
-        let has_unit_connected =
-            !is_fenced && is_same_hold(pending.fence.as_ref(), now.fence.as_ref());
+        // The systemd unit's `ExecStop=` command may connect through the fence, and write records that a
+        // rollback would lose. That breaks the fence, although every client has stayed out.
+        let clients_stayed_out = is_same_hold(pending.fence.as_ref(), now.fence.as_ref());
+        let has_stop_command_connected = !is_fenced && clients_stayed_out;
         let may_discard_client_writes = !is_fenced && !pending.start.restores.is_empty();
         let is_outdated = now.has_unseen_records
-            || (task.is_rollback && has_unit_connected)
+            || (task.is_rollback && has_stop_command_connected)
             || may_discard_client_writes;
         if is_outdated {
             Self::Decide
@@ -229,10 +230,8 @@ impl<H: DataHost> Step<'_, H> {
         }
         let facts = self.observe(task, process, Sampling::Once).await?;
         let decided = answer(self.host, facts, decide).await;
-        // Drop the decision's `findings`, its notes for the operator. `protect` has already reported its
-        // own, and these would repeat them with other figures. This hides no loss: `decide` refuses any
-        // loss that the operator has not accepted, and the check after the start reports what was restored
-        // and any count that is too low.
+        // Drop the notes for the operator, which would repeat those of `protect` with other figures. That
+        // hides no loss, because `decide` refuses any loss that the operator has not accepted.
         let findings = Vec::new();
         Ok(decided.map(|(start, _)| Start { findings, ..start }))
     }

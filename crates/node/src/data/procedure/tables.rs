@@ -1,10 +1,10 @@
 //! Finds the replicated writes that a node has missed in an outage outside a plan, by comparing the row
 //! counts of its SQL tables with those of its peers.
 //!
-//! A *run* is the lifetime of one database process. A table is *level* if it has the same number of rows on
-//! every node. The host records the level tables at intervals. If a later comparison finds another run,
-//! there was an outage in between, and a *gap* (a difference in rows) in a table that was level points to
-//! missed writes. `evidence::level_tables` decides which gaps count.
+//! A table is *level* if it has the same number of rows on every node. For example, the host records that
+//! `orders` is level at 100 rows, and then the database crashes. In the next run, the peers have 103 rows
+//! and this node has 100. That *gap* points to three missed writes. `evidence::level_tables` decides which
+//! gaps count.
 
 use aegis_updates_model::data::DataError;
 
@@ -26,33 +26,29 @@ impl<H: DataHost> Step<'_, H> {
         };
         let before = self.records.level_tables().cloned();
         // A new difference may be a write that is still being replicated, so count again after a wait.
-        let second = match first.has_new_difference(before.as_ref()) {
-            true => self.host.table_counts(Sampling::Settled).await?,
-            false => None,
-        };
+        let mut second = None;
+        if first.has_new_difference(before.as_ref()) {
+            second = self.host.table_counts(Sampling::Settled).await?;
+        }
         let last = second.as_ref().unwrap_or(&first);
-        // The host's stored state names the run that it is monitoring. Check after counting that this run
-        // still exists. If the database had restarted meanwhile, the new run's counts would be recorded for
-        // the old run, and would hide the outage.
+        // The counts must be of the run that the stored records follow. If the database has restarted
+        // meanwhile, recording them could hide that outage.
         let running = self.observe_run().await?;
         let Some((run, _)) = running.filter(|(run, _)| self.is_following(*run)) else {
             return Err(no_response("the database has exited during the count"));
         };
         let level = find_level(run, &first, last);
-        match before.filter(|it| !it.run.is_same_as(run)) {
-            // The previous comparison was of another run, so an outage lies in between.
-            Some(before) => {
-                let run_age_ms = self.host.unix_ms().saturating_sub(run.started_unix_ms);
-                // `find_gaps` returns `None` to ask for a retry, if early counts are inconclusive.
-                let Some(gaps) = find_gaps(&before, &first, last, run_age_ms) else {
-                    return Err(no_response("a peer is down, or a table is changing"));
-                };
-                self.records.record_table_gaps(gaps);
-            }
-            // There was no outage, but `level` is `None` because no peer has responded. Keep the previous
-            // comparison.
-            None if level.is_none() => return Err(no_response("no peer has listed its tables")),
-            None => {}
+        let before_outage = before.filter(|it| !it.run.is_same_as(run));
+        if let Some(before) = before_outage {
+            let run_age_ms = self.host.unix_ms().saturating_sub(run.started_unix_ms);
+            // Early in a run, `find_gaps` asks for a retry if the counts are inconclusive.
+            let Some(gaps) = find_gaps(&before, &first, last, run_age_ms) else {
+                return Err(no_response("a peer is down, or a table is changing"));
+            };
+            self.records.record_table_gaps(gaps);
+        } else if level.is_none() {
+            // Keep the previous comparison.
+            return Err(no_response("no peer has listed its tables"));
         }
         self.records.record_level_tables(level);
         self.store().await

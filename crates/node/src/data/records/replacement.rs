@@ -4,7 +4,10 @@
 //!
 //! The *reader* is the last binary that is known to read all the data. The *finding* (`Unread`) is a
 //! replaced binary and the files that it skips. `procedure::replacement` detects those files, and
-//! `aegis-updates status` reports them until the finding ends:
+//! `aegis-updates status` reports them.
+//!
+//! For example, B has written `documents/a.json`, and a package manager installs the older A, which skips
+//! that file. The reader stays B, and the finding is A with `a.json`.
 //!
 //! | A finding ends when | Result |
 //! |---|---|
@@ -162,6 +165,7 @@ impl Records {
             LossCause::Unexplained
         };
         for (model, files) in &mut unread.files {
+            // If the reading does not show which of the model's files are skipped, they all stay.
             let Some(skipped) = reading.skipped_files(model) else {
                 continue;
             };
@@ -186,19 +190,20 @@ impl Records {
     /// files stay in the finding, unless the operator has accepted the loss of their model.
     pub(super) fn settle_replacement(&mut self, ended: &Restart, binary: Digest) {
         let replacement = &mut self.replacement;
-        let mut is_accepted = false;
+        let mut is_all_accepted = false;
         if let Some(unread) = &mut replacement.unread {
             let accepted = ended.accepted();
             unread.files.retain(|model, _| !accepted.contains(model));
-            is_accepted = unread.files.is_empty();
+            is_all_accepted = unread.files.is_empty();
             // A finding about a binary that never started ends too, because the plan has installed `binary`.
-            if is_accepted || !unread.has_started {
+            if is_all_accepted || !unread.has_started {
                 replacement.unread = None;
             }
         }
         if replacement.unread.is_some() {
+            // `binary` may skip the remaining files too, so it must not become the reader.
             self.keep_reader(binary);
-        } else if is_accepted || ended.origin().binary != binary {
+        } else if is_all_accepted || ended.origin().binary != binary {
             // The operator has accepted the loss, or the plan has verified a change of binary. `binary`
             // is about to become the writer, and clearing this field makes it the reader too.
             replacement.reader = None;

@@ -61,7 +61,8 @@ impl Records {
         attempts.task = task.clone();
         attempts.pending = None;
         attempts.accepted.extend(accepted);
-        // An automatic rollback (`recovery`) has no consent of its own, and inherits that of its plan.
+        // An automatic rollback (`recovery`) has no consent of its own, so it keeps the value that the
+        // failed update has stored here.
         if !task.policy.recovery {
             self.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
         }
@@ -129,7 +130,8 @@ impl Records {
     }
 
     /// Records that a process has exited without a confirmed save, so its latest writes may be
-    /// lost. Both the restart in progress, if any, and the crash watch are updated.
+    /// lost. The restart in progress, if any, reports that when it ends. `record_run_exit` makes the host
+    /// compare the next process's counts with those of the one that has exited.
     pub(crate) fn record_unsaved_exit(&mut self, unix_ms: u64) {
         if let Ok(attempts) = self.attempts_mut() {
             attempts.has_unsaved_exit = true;

@@ -66,6 +66,7 @@ impl Records {
         binary: Digest,
         missing: Vec<Loss>,
     ) -> Result<(), WrongState> {
+        // Do not assume that this start has returned to the origin's binary and files.
         let is_back_on_own_files = false;
         self.restart_mut()?
             .start_undecided(binary, is_back_on_own_files);
@@ -95,12 +96,12 @@ impl Records {
                 findings.push(Finding::UnsavedExit);
             }
         }
-        // End the crash watch of the previous process, so that its planned stop is not taken for a crash.
-        // Keep a watch that has recorded a real crash, because the data must still be checked for that
-        // crash.
+        // The crash watch stores the previous process's counts, to compare them after a crash. A planned
+        // stop is no crash, so drop them, unless a real crash still has to be checked.
         self.crash_watch.take_if(|it| !it.has_crashed());
         self.writer = Some(binary);
-        // These two results of the trials apply only to the change of binary that has just ended.
+        // Trials have shown which models the target reads (`readable`), and which other files are safe with
+        // it (`cleared`). Both apply only to the change of binary that has just ended.
         self.readable = None;
         self.file_history.cleared = None;
         findings
@@ -110,7 +111,7 @@ impl Records {
     /// `binary` reported, as the latest reading. All losses among the findings stay in `unreported` until
     /// the ledger has them.
     ///
-    /// This also clears the losses in `carry`, so the caller must have included them in `findings`.
+    /// This also forgets the lost secrets that `carry` records, so `findings` must include them.
     pub(crate) fn end_compared(
         &mut self,
         binary: Digest,
