@@ -13,25 +13,23 @@ use tokio::time::timeout;
 use super::Executor;
 
 impl Executor {
-    /// Waits for the `after_start` hook of the new database process. Returns at once if no process is
-    /// found, or if the update is not in `Step::Verifying`, the step that follows the start.
+    /// Waits for the `after_start` hook alone. The executor needs that before it repeats a comparison, because
+    /// the hook may unlock the vault. Does nothing without a process, or outside `Step::Verifying`.
     pub(super) async fn await_start_hook(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout_while_verifying() else {
             return Ok(());
         };
-        match self.process.find_process().await {
-            Ok(Some(process)) => {
-                self.hook_runner
-                    .finish_after_start(process, time_limit.as_duration())
-                    .await
-            }
-            _ => Ok(()),
-        }
+        let Ok(Some(process)) = self.process.find_process().await else {
+            return Ok(());
+        };
+        self.hook_runner
+            .finish_after_start(process, time_limit.as_duration())
+            .await
     }
 
-    /// Waits for the `after_start` hook and for the commands that the process manager runs after a
-    /// start, such as `ExecStartPost=`. If one of them fails, an update fails too. A rollback ignores the
-    /// failure, because it must bring the node back into service. Does nothing outside `Step::Verifying`.
+    /// Waits for the hook and for the process manager's commands, once the fence has ended. If one of them
+    /// fails, an update fails too. A rollback ignores the failure, because it must bring the node back into
+    /// service. Does nothing outside `Step::Verifying`.
     pub(super) async fn await_start_commands(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout_while_verifying() else {
             return Ok(());

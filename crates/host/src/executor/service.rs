@@ -67,12 +67,13 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns the stop guard if the service lacks one and this restart needs it.
+    /// Returns the stop guard if the service lacks one (`needs.stop_guard` is set) and this restart needs it.
     async fn needed_guard(&self, needs: &ServiceNeeds, stays_down: bool) -> Option<ServiceChange> {
         // Only a host with a protector has a root helper to add the guard.
         if self.protector.is_none() || needs.stop_guard.is_none() {
             return None;
         }
+        // The guard matters only if the unit itself may be stopped, and not just its process restarted.
         if stays_down || needs.stops_through_manager || self.may_check_data().await {
             return needs.stop_guard.clone();
         }
@@ -128,19 +129,19 @@ impl Executor {
 
     /// Removes what a plan has added to the service, once the plan has ended. Called every second.
     ///
-    /// Also updates `has_saved_list_edit`, which the node's status reports. The flag is true while a move
-    /// is in PM2's saved list but not in the running PM2, which still starts the shared binary.
+    /// Also updates `has_saved_list_edit`, which the node's status reports.
     pub(super) async fn clean_up_service(&self) -> Result<(), DataError> {
-        let is_clean = self.undo_plan_changes().await;
-        if is_clean == Ok(true) {
+        let has_undone_all = self.undo_plan_changes().await;
+        if has_undone_all == Ok(true) {
             self.has_saved_list_edit.store(false, Ordering::Relaxed);
         } else if self.shared_file.is_some()
             && let Ok(needs) = self.process.service_needs().await
         {
+            // The running PM2 still starts the shared binary, but its saved list has the move.
             let has_edit = needs.starts_shared && self.unsaved_move(&needs).await.is_none();
             self.has_saved_list_edit.store(has_edit, Ordering::Relaxed);
         }
-        is_clean.map(drop)
+        has_undone_all.map(drop)
     }
 
     /// Undoes a plan's changes to the service. Returns false if some must stay for now, because this host
@@ -156,7 +157,7 @@ impl Executor {
         }
         // The nodes that share this node's binary may belong to other clusters, whose plans may replace it
         // too. Until all such plans have ended, PM2's saved list must keep naming the private copy, or a
-        // reboot could upgrade this node by accident.
+        // reboot could upgrade this node by accident. After them, a move that is only in that list is undone.
         let shared_file = self.shared_file.as_ref();
         let is_between_plans = shared_file.is_none_or(SharedFile::is_between_plans);
         if is_between_plans && let Some(change) = self.process.outdated_saved_entry().await {

@@ -38,8 +38,8 @@ impl WholeRestore {
         };
         records.plan_whole_restore(&task, &self.copy, None);
         if self.has_begun {
-            // `record_start` marks the planned restore as unfinished, so the host repeats the restore
-            // before it starts the database.
+            // Recording a start, here without a new copy or a fence, marks the planned restore as unfinished.
+            // The host then repeats the restore before it starts the database.
             records.record_start(None, None)?;
         }
         Ok(())
@@ -58,6 +58,7 @@ pub(super) fn remove_stale_restores(file: &mut Value) -> bool {
     };
     // Index 0 of an empty or missing list is null.
     let has_entries = |list: &str| !restart[list][0].is_null();
+    // The stored name says that the data is not checked after the restore of a backup.
     let restores_backup = restart["is_unchecked"] == true;
     // Later versions clear `origin.copy` when they restore a backup.
     let has_old_form = restores_backup && !restart["origin"]["copy"].is_null();

@@ -44,25 +44,24 @@ pub(crate) async fn prepare(
         aegis.retry_login();
     }
     let intent = protector.site.link.applied().and_then(|it| it.intent);
-    let backup_reader = intent
+    // If the plan restores a database backup, this is the binary that will start on it.
+    let restore_target = intent
         .as_ref()
         .filter(|it| it.backup_to_restore.is_some())
         .and_then(|it| it.goal.target_binary())
         .map(|binary| binary.digest);
     let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
     let steps = async {
-        match backup_reader {
+        match restore_target {
             Some(target) => Box::pin(prepare_restore(protector, target)).await,
             None => prepare_stop(protector, &policy).await,
         }
     };
-    match timeout(time_limit.as_duration(), steps).await {
-        Ok(prepared) => prepared,
-        Err(_) => {
-            let why = DataError::failed(format!("timed out after {time_limit}"));
-            Err(export_failure(why))
-        }
-    }
+    let Ok(prepared) = timeout(time_limit.as_duration(), steps).await else {
+        let why = DataError::failed(format!("timed out after {time_limit}"));
+        return Err(export_failure(why));
+    };
+    prepared
 }
 
 async fn prepare_stop(protector: &Protector, policy: &DataPolicy) -> Result<EffectOutput, Failure> {
@@ -208,8 +207,8 @@ async fn notes_about_peers(protector: &Protector) -> Vec<RebootNote> {
 
     // A reboot stops the listener too, so this node will miss the writes of a peer on another host.
     let has_remote_peer = neighbors.len() < site.link.peers().len();
-    let result_without_response = true;
-    if has_remote_peer && replicates(site, result_without_response).await {
+    let assumed_if_unreachable = true;
+    if has_remote_peer && replicates(site, assumed_if_unreachable).await {
         notes.push(RebootNote::ReplicatedWrites);
     }
     // This drain does not export the neighbors' secrets.

@@ -12,9 +12,10 @@ pub struct Layout {
     /// The models whose files are known, so that each can be restored from a copy without the
     /// others.
     pub restorable: BTreeSet<String>,
-    /// The models that `--accept-loss other-files` also covers. That value accepts the loss of files that
-    /// belong to no known model. A host that does not know the models in this set treats their files as
-    /// such files, so the same consent must cover them on a host that does know them.
+    /// The models that `--accept-loss other-files` covers, besides the files that belong to no model: those
+    /// that Aegis 0.5.0 added, and those that the operator has configured. For example, if only one host has
+    /// configured a model `queues`, the other hosts see its files as other files. The same option must
+    /// accept their loss on every host.
     pub in_other_files: BTreeSet<String>,
     /// The models that are assumed to exist only in memory. The checks expect a restart to lose them,
     /// unless a trial of the new binary on a copy of the data finds their records.

@@ -20,7 +20,7 @@ pub(super) fn drive_backing_up(
     work: &Work,
     probe: &HealthProbe,
 ) -> Flow {
-    // This comes first, because `prepare_files` fails the work on any stored failure.
+    // Retry a failed data check first, because `prepare_files` fails the work on any stored failure.
     if let Some(flow) = data_checks::retry_protection(context, work) {
         return flow;
     }
@@ -52,7 +52,9 @@ pub(super) fn prepare_files(
             failure,
         ));
     }
+    // `memory` does not survive a restart of the daemon, so the file is then prepared and verified again.
     let is_prepared = context.memory.verified_binary == Some(target_digest);
+    // `part` is the progress within this step: `BackUp`, then `Prepare`, then `Done`.
     let part = FilesPart::from(work.progress.part);
     if part == FilesPart::BackUp
         && let Goal::Update {
@@ -60,7 +62,8 @@ pub(super) fn prepare_files(
         } = &work.intent.goal
     {
         let is_saved = context.ledger.binaries.backed_up == Some(rollback_target.digest);
-        if !is_saved || !is_prepared {
+        // Skip the effect only if both files are ready. It copies nothing if the binary is saved already.
+        if !(is_saved && is_prepared) {
             return Some(context.run_for_work(Effect::BackUp {
                 digest: rollback_target.digest,
                 timeout: work.intent.deadlines.backup,

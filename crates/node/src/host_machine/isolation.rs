@@ -83,8 +83,9 @@ fn drive_isolated(context: &mut StepContext) -> Option<Flow> {
 
 /// Whether work before its commit point keeps the node out of rotation, or is about to.
 fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
-    let has_started = matches!(work.phase, Phase::At(step) if step != Step::Staging);
-    has_started || (work.phase == Phase::Accepted && context.ledger.rotation.is_out())
+    let is_past_staging = matches!(work.phase, Phase::At(step) if step != Step::Staging);
+    // Work that has only been accepted has drained nothing, but may have found the node out of rotation.
+    is_past_staging || (work.phase == Phase::Accepted && context.ledger.rotation.is_out())
 }
 
 /// Whether a host may stop its database without a permit from the leader.
@@ -110,7 +111,8 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
     if !may_stop(context, probe) || !restore::is_retry_due(context) {
         return None;
     }
-    // Neither binary is safe to start: the other nodes' version is unknown, or the data is incomplete.
+    // Neither binary is safe to start: the other nodes' version is unknown, or a database backup is only
+    // partly loaded. `awaits_restore` concerns that backup, and not the restore of a binary.
     if is_in_unresolved_hard_fork(context) || awaits_restore(context, probe) {
         return None;
     }
@@ -122,6 +124,7 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
         }
         return None;
     }
+    // `recovery` is the last remedy that the host has tried, or `None` before the first.
     match context.ledger.recovery {
         // The update failed, so restore the previous binary.
         None if context.ledger.has_failed_after_commit_point() => {
@@ -226,15 +229,15 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
 /// incompatible.
 ///
 /// The host must then neither start the database nor return it to rotation, because other nodes may run
-/// the other version. A rollback of the fork settles the outcome, so during one this returns true only
-/// while a binary other than the rollback's target still runs here.
+/// the other version. A rollback of the fork settles the outcome, once no binary other than its target
+/// runs here.
 pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
     let probe = context.memory.probe.as_ref();
     let running_digest = probe.and_then(|probe| probe.database.digest);
     context.work().is_some_and(|work| {
         let is_unresolved = work.is_committed() || work.has_failed_after_commit_point();
-        let is_rolled_back = work.is_rollback()
-            && (running_digest.is_none() || running_digest == work.target_digest());
+        let runs_other_binary = running_digest.is_some() && running_digest != work.target_digest();
+        let is_rolled_back = work.is_rollback() && !runs_other_binary;
         work.intent.hard_fork && is_unresolved && !is_rolled_back
     })
 }

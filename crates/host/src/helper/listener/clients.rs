@@ -9,7 +9,8 @@
 //! flight during the reset fails (it is *cut*). A connection is therefore reset when it has been quiet
 //! for a while, or just after a response, when the next request is least likely. The listener does not
 //! see the requests, so it infers their progress from the kernel's statistics for each socket
-//! (`Traffic`).
+//! (`Traffic`). Those are *ambiguous* if the last request and the last response fall in one tick of the
+//! kernel's clock: either the response was fast, or the next request has already arrived.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -46,7 +47,7 @@ pub(crate) struct Clients<'a> {
     settings: &'a ListenerSettings,
     /// The inodes of the sockets that were reset, and of any socket that had a request running and could
     /// not be reset. `settle` waits until the database has closed them.
-    inodes: Vec<u64>,
+    awaited_inodes: Vec<u64>,
     /// A reset was attempted while a request may have been running.
     has_cut_request: bool,
     /// The database's PID, cached by `is_server_busy`.
@@ -57,7 +58,7 @@ impl<'a> Clients<'a> {
     pub(crate) const fn of(settings: &'a ListenerSettings) -> Self {
         Self {
             settings,
-            inodes: Vec::new(),
+            awaited_inodes: Vec::new(),
             has_cut_request: false,
             server: None,
         }
@@ -100,8 +101,8 @@ impl<'a> Clients<'a> {
         pause_ms: u32,
     ) -> (Socket, bool) {
         let is_balancer = self.settings.balancers.contains(&socket.remote().ip());
-        // If the statistics do not show whether a request or a response came last, assume that a request is
-        // running as long as the database uses the CPU.
+        // If the statistics are ambiguous, assume that a request is running as long as the database uses the
+        // CPU. A load balancer is exempt, because it sends no new request to a drained node.
         let is_busy = !is_balancer
             && socket.traffic().is_some_and(Traffic::is_ambiguous)
             && self.is_server_busy(&socket);
@@ -131,7 +132,7 @@ impl<'a> Clients<'a> {
             // This is harmless, because the database closes an idle connection when it stops.
             return Ok(());
         }
-        self.inodes.push(socket.inode());
+        self.awaited_inodes.push(socket.inode());
         result
     }
 
@@ -139,16 +140,17 @@ impl<'a> Clients<'a> {
     /// after it has finished that socket's statement. Returns whether a request may still be running.
     pub(crate) async fn settle(self) -> bool {
         let deadline = Instant::now() + REQUEST_GRACE;
-        if self.inodes.is_empty() {
+        if self.awaited_inodes.is_empty() {
             return self.has_cut_request;
         }
-        let pid = match block_in_place(|| proc::find_socket_owner(&self.inodes)) {
+        let pid = match block_in_place(|| proc::find_socket_owner(&self.awaited_inodes)) {
             Ok(Some(pid)) => pid,
+            // The database has closed them all.
             Ok(None) => return false,
             // The search has failed, so a cut request may still be running.
             Err(_) => return self.has_cut_request,
         };
-        while proc::holds_any_socket(pid, &self.inodes) {
+        while proc::holds_any_socket(pid, &self.awaited_inodes) {
             if Instant::now() >= deadline {
                 return true;
             }
@@ -190,8 +192,7 @@ const fn is_quiet(traffic: Traffic, for_ms: u32) -> bool {
 /// Whether a connection has completed a request since the statistics `first` were read, and has then
 /// paused for `pause_ms`. The caller has checked that no request is in progress.
 const fn has_just_responded(first: Traffic, now: Traffic, pause_ms: u32) -> bool {
-    // If the statistics do not show whether a request or a response came last, a new request may just have
-    // arrived. Require a longer pause, so that such a request has time to show in the database's CPU use,
+    // A new request may just have arrived. A longer pause gives it time to show in the database's CPU use,
     // which the caller checks.
     let pause_ms = if now.is_ambiguous() {
         2 * PAUSE_MS

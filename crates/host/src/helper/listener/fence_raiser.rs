@@ -28,7 +28,8 @@ pub(crate) struct FenceRaiser<'a> {
     stage: Stage<'a>,
     /// The terms that were last applied, or tried.
     terms: Terms,
-    /// The rules currently let a control group through.
+    /// The rules currently let a control group through. False despite `Terms::Except` if changing the rules
+    /// has failed.
     is_admitting: bool,
 }
 
@@ -66,11 +67,11 @@ impl<'a> FenceRaiser<'a> {
     /// Moves to the next stage if `mode` allows it, and applies the terms of `order`. The listener's main
     /// loop calls this in every iteration.
     pub(crate) async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
-        // `Stay` and `Leave` say what the listener does after a restart, and have no terms.
-        let terms = match order {
+        let restart_terms = match order {
             Order::Restart(terms) => Some(terms),
             Order::Stay | Order::Leave => None,
         };
+        // An error, or a mode that lets clients in, leaves the stage at `NotStarted`.
         let stage = std::mem::replace(&mut self.stage, Stage::NotStarted);
         if mode.shuts_clients_out() {
             self.stage = match stage {
@@ -82,9 +83,11 @@ impl<'a> FenceRaiser<'a> {
             };
         } else {
             // If the daemon has ordered a restart, `UNFENCED` tells it not to wait for a fence.
-            self.listener.control.set(Flag::UNFENCED, terms.is_some())?;
+            let is_ordered = restart_terms.is_some();
+            self.listener.control.set(Flag::UNFENCED, is_ordered)?;
         }
-        self.apply_terms(terms.unwrap_or(&Terms::Everyone)).await
+        let terms = restart_terms.unwrap_or(&Terms::Everyone);
+        self.apply_terms(terms).await
     }
 
     /// Resets the last connections, and writes the fence file. If an admission is in progress,

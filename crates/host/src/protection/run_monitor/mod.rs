@@ -6,7 +6,8 @@
 //! time of its next attempt. An exit of the database interrupts the pass, because the next process would
 //! overwrite the files that show what a crash has damaged.
 //!
-//! The *followed* run is the database process that the stored state names, and whose exit must be noticed.
+//! The *followed* run is the database process that the stored state names, and whose exit must be noticed. A
+//! *replacement* is a binary that was installed outside a plan, and may be unable to read the data.
 
 mod attempt;
 mod binaries;
@@ -49,10 +50,14 @@ pub(crate) struct RunMonitor<'a> {
     probed: Option<Binaries>,
     /// The process of the followed run, until `note_exit` has handled its exit.
     watched: Option<ProcessIdentity>,
+    /// Paces the search for the files that an exit has damaged.
     files_pace: Pace,
+    /// Paces the steps that compare the next run with the exited one, and that begin or end following a run.
     run_pace: Pace,
     outbox_pace: Pace,
+    /// Paces the export and import of the secrets.
     carry_pace: Pace,
+    /// Paces the periodic count of the records, with which the next exit is compared.
     reading_pace: Pace,
     replacement_pace: Pace,
     tables_pace: Pace,
@@ -119,8 +124,7 @@ impl<'a> RunMonitor<'a> {
         Wakeup::Done
     }
 
-    /// Returns the steps that are due. It also ends the pauses that no longer apply, and marks the binaries
-    /// as examined if they need no check.
+    /// Returns the steps that are due. It also ends the pauses that no longer apply (resets their `Pace`).
     async fn choose_steps(&mut self, state: &State) -> Vec<FollowUp> {
         if followed_process(state).is_some() {
             self.files_pace = Pace::default();
@@ -133,7 +137,8 @@ impl<'a> RunMonitor<'a> {
         if !steps.contains(&FollowUp::CompareTables) {
             self.tables_pace = Pace::default();
         }
-        // If the database is healthy and no check of a replacement is due, there is nothing to examine.
+        // The leader advises an operator to accept a replacement only once this host has marked it as
+        // *examined*. If the database is healthy and no check is due, the leader has nothing to wait for.
         let is_replacement = |step: &FollowUp| matches!(step, FollowUp::CheckReplacement { .. });
         if facts.serving.is_some() && !steps.iter().any(is_replacement) {
             self.record_examined();

@@ -35,11 +35,12 @@ impl Secrets {
         {
             unit.disarm();
         }
-        // That unit's export is deleted at the end only if it is older than this one.
+        // This export supersedes one that the unit has made already, but not one that it makes from now on.
         let has_older_stop_export = stop_export::path(helper).exists();
 
         let carry = state.records.carry();
         let vault = read_vault(aegis, mode, login_for(state, mode)).await?;
+        // If the existing file's key is lost, `or_obsolete` fails only while its secrets are still needed.
         let earlier = Carried::read(helper).await;
         let earlier = match Carried::or_obsolete(earlier, carry, &vault.unexportable) {
             Ok(earlier) => earlier,
@@ -68,7 +69,8 @@ impl Secrets {
     }
 }
 
-/// Reuses the session only to renew an existing export between restarts, which can happen every second.
+/// Chooses whether to log in again, which proves that the import will be able to log in too. Aegis limits the
+/// rate of logins, so the renewal of an export between restarts, which can happen every second, does not.
 fn login_for(state: &StateGuard<'_>, mode: ExportMode) -> Login {
     let is_renewal = mode == ExportMode::Replace
         && state.records.restart().is_none()

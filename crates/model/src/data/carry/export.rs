@@ -5,7 +5,8 @@
 //! notes when the process last wrote its vault's files (the *write time*). If that time is different later,
 //! a client has changed a secret, and the export is out of date.
 //!
-//! A method that returns `WrongState` has changed nothing.
+//! The *debt* is what remains to do after an earlier holder's exit: import the export, or find out whether
+//! secrets were lost (an *inquiry*). A method that returns `WrongState` has changed nothing.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +17,16 @@ use crate::data::fence::Fence;
 
 impl Carry {
     /// Makes the running process the holder, with the current write time and fence. If no process runs,
-    /// there is no holder afterwards.
+    /// there is no holder afterwards. Any debt stays.
     pub fn follow(&mut self, memory: MemoryState, fence: Option<Fence>) {
         let holder = memory.run.map(|run| {
             let same_holder = self.holder().filter(|it| it.run.is_same_as(run));
+            let volatile = same_holder.map(|it| it.volatile.clone());
             Holder {
                 run,
                 written_unix_ms: memory.written_since_start_of(run),
                 fence,
-                volatile: same_holder
-                    .map(|it| it.volatile.clone())
-                    .unwrap_or_default(),
+                volatile: volatile.unwrap_or_default(),
                 at_stop: None,
                 awaits_import: false,
             }
@@ -88,8 +88,7 @@ impl Carry {
         self.contents_mut().outdated.extend(outdated);
     }
 
-    /// Returns to normal operation, with the running process as the holder. Fails if an import or an
-    /// inquiry is still due.
+    /// Returns to normal operation, with the running process as the holder. Fails while there is a debt.
     pub fn resume(&mut self, memory: MemoryState, fence: Option<Fence>) -> Result<(), WrongState> {
         if self.debt().is_some() {
             return Err(WrongState::MemoryOwed);

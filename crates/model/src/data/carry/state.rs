@@ -5,8 +5,10 @@
 //! into the next process. Aegis also rewrites the vault's files at each change, although only some versions
 //! and settings read them back. The host uses their modification time to detect a change.
 //!
-//! After a holder's exit, an *inquiry* finds out whether a secret that the export lacks was lost. Until it
-//! ends, the `Carry` is *in doubt*.
+//! For example, the host exports from process A (`Held`), a client stores another secret, and A crashes
+//! (`Owed`, with `Debt::InquiryAndImport`). The carry is now *in doubt*, until an *inquiry* has shown whether
+//! the next process, B, read that secret from the files. When the import is settled too, B is the holder
+//! (`Held`).
 
 use std::collections::BTreeSet;
 
@@ -26,9 +28,8 @@ pub enum Carry {
     Vacant(Contents),
     /// The holder has all the secrets, and no import is due.
     Held(Contents, Holder),
-    /// A holder has exited, and the next process may lack its secrets. The `Holder` is usually `None` until
-    /// the debt is settled. It names the next process already if the host has had to export secrets that
-    /// clients stored in that process, or to postpone the import.
+    /// A holder has exited, and the next process may lack its secrets. The `Holder` is that next process. It
+    /// is set only if the host has postponed the import, or has exported secrets that clients stored there.
     Owed(Contents, Debt, Option<Holder>),
 }
 
@@ -60,13 +61,12 @@ pub struct Contents {
     /// With its version and settings, this database reads its secrets back from its files after a
     /// restart.
     pub(super) keeps_secrets: bool,
-    /// The models whose loss has not reached the ledger yet.
+    /// The models that have certainly lost data, until the ledger has that loss.
     pub(super) lost: BTreeSet<String>,
-    /// The open inquiry concerns only possible changes after a complete export. If it cannot rule out a
-    /// loss, the models are added to `outdated` instead of `lost`.
+    /// The export was complete when it was made, so the open inquiry concerns only later changes. If it
+    /// cannot rule out a loss, it adds the models to `outdated` instead of `lost`.
     pub(super) doubts_only_recent_changes: bool,
-    /// The models that were exported, and may have lost only their changes since the export. As in
-    /// `lost`, the loss has not reached the ledger yet.
+    /// Like `lost`, for the models that may have lost their changes since the export.
     pub(super) outdated: BTreeSet<String>,
 }
 

@@ -54,7 +54,8 @@ async fn verify_once(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection
     Step::load(host).await?.verify().await
 }
 
-/// Returns `None` if the node must stay out of rotation. See `Step::end_unchecked`.
+/// Ends the restart without a comparison, if `Step::end_unchecked` allows that despite `objection`. Returns
+/// `None` if the node must stay out of rotation.
 async fn serve_unchecked(
     host: &mut impl DataHost,
     objection: &Objection,
@@ -91,9 +92,9 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(self.withdraw(&restart, binary).await?);
         }
         // If an earlier attempt found records missing, do not count again: newly written records could hide
-        // the loss. Count again only if the database had merely refused the requests for the missing models
-        // (`lacks_only_access`), because their records may still be there.
-        if !restart.lacks_only_access() {
+        // the loss. Records that the database only refused to serve, as in a locked vault, may still exist.
+        let has_earlier_loss = !restart.missing().is_empty() && !restart.lacks_only_access();
+        if has_earlier_loss {
             return Err(Objection::Missing(restart.missing().to_vec()));
         }
         let not_imported = self.import_memory(&restart, binary).await?;
@@ -102,9 +103,8 @@ impl<H: DataHost> Step<'_, H> {
             return Err(self.keep_out_of_rotation(binary, verdict.missing).await?);
         }
         let findings = self.complete_findings(&restart, binary, verdict.findings, reading.as_ref());
-        Ok(self
-            .end_verified(&restart, binary, reading, findings)
-            .await?)
+        let ended = self.end_verified(&restart, binary, reading, findings);
+        Ok(ended.await?)
     }
 
     /// Handles a call after the restart has already ended. Returns that restart's unreported losses again,
@@ -113,7 +113,8 @@ impl<H: DataHost> Step<'_, H> {
     async fn repeat_result(&mut self) -> Vec<Finding> {
         if !self.records.carry().export().is_empty() {
             // A failure is ignored, because the daemon calls `catch_up` again later.
-            let _ = catch_up(self.host, true).await;
+            let needs_export = true;
+            let _ = catch_up(self.host, needs_export).await;
         }
         self.records.unreported().to_vec()
     }
@@ -166,21 +167,22 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(Vec::new());
         };
         let total = self.records.carry().export().secrets;
-        let required = if total == 0 {
+        let required_models = if total == 0 {
             BTreeSet::new()
         } else {
             &self.host.layout().in_memory - restart.accepted()
         };
         // A temporary error or a failed login does not show that the release has lost the secrets. Return
         // an error, so that the host repeats the verification.
-        if why.is_interruption() || (why.is_login() && !required.is_empty()) {
+        if why.is_interruption() || (why.is_login() && !required_models.is_empty()) {
             return Err(why);
         }
-        if required.is_empty() {
+        if required_models.is_empty() {
             self.records.add_finding(Finding::NotImported(why));
             return Ok(Vec::new());
         }
-        Ok(Loss::of_each(&required, &Amount::NotServed { total, why }))
+        let amount = Amount::NotServed { total, why };
+        Ok(Loss::of_each(&required_models, &amount))
     }
 
     /// Compares the record counts of the models, and then the files that belong to no model.
@@ -200,7 +202,9 @@ impl<H: DataHost> Step<'_, H> {
         };
         let (mut verdict, reading) = check.compare().await?;
         verdict.missing.extend(not_imported);
+        // A vault that is locked with a passphrase (*sealed*) is normally a finding, and not a loss.
         check.excuse_sealed(&mut verdict).await?;
+        // This finds the files outside any model that an update has emptied or deleted.
         if let Some(loss) = check.check_after_start().await? {
             if restart.policy_for(binary).accepts(OTHER_FILES) {
                 verdict.findings.push(Finding::Accepted(loss));

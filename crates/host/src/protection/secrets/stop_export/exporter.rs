@@ -165,14 +165,16 @@ impl Exporter<'_> {
         let directory = location.as_ref().map(|it| it.path.as_path());
         let has_exited = || DataError::failed("the database exited during the export");
         let run = run_of(self.process).ok_or_else(has_exited)?;
-        // Without the times, the daemon reports that the export may be incomplete.
-        let times = vault_times(directory, run).unwrap_or(MemoryState::without_files(Some(run)));
+        // Note the write time before reading the secrets, so that a change during the export shows. If it is
+        // unknown, the daemon reports that the export may be incomplete.
+        let before = vault_times(directory, run).unwrap_or(MemoryState::without_files(Some(run)));
         // If the earlier export came from another process, record its exit and the data lost with it.
-        carry.note_unplanned_exit(times, None, &adapter.models_in_memory());
+        carry.note_unplanned_exit(before, None, &adapter.models_in_memory());
 
+        // If the earlier export still awaits its import, this one adds to it instead of replacing it.
+        let mode = carry.export_mode();
         // If the database reads its secrets back from its own files, export only the settings of its
         // request filter, which it also forgets at a restart.
-        let mode = carry.export_mode();
         let keeps_secrets = aegis.keeps_secrets(&self.launch, directory).await;
         let vault = if keeps_secrets {
             VaultContent::default()
@@ -186,7 +188,7 @@ impl Exporter<'_> {
             Some(last_read) if last_read.0 == secrets.0 => Activity::Quiet,
             _ => Activity::Busy,
         };
-        carry.record_stop_export(&exported, times, activity)?;
+        carry.record_stop_export(&exported, before, activity)?;
         if directory.is_none() {
             self.record_volatile_models(&mut carry).await?;
         }
@@ -198,8 +200,8 @@ impl Exporter<'_> {
         }
         let carried = carried.encrypt(&self.key)?;
         json_file::write(&path(helper), &Stopped { carry, carried })?;
-        let afterwards = vault_times(directory, run);
-        let has_changed = afterwards.is_some_and(|it| it.written_unix_ms != times.written_unix_ms);
+        let after = vault_times(directory, run);
+        let has_changed = after.is_some_and(|it| it.written_unix_ms != before.written_unix_ms);
         Ok(Attempt {
             secrets,
             is_outdated: has_changed && !keeps_secrets,
@@ -219,7 +221,7 @@ impl Exporter<'_> {
 
 /// Returns the export on which a new one builds. That is `stopped.json` if the daemon has not adopted it
 /// yet, and otherwise the daemon's own export and state. The inner error is that of reading the secrets,
-/// which may not matter (`Carried::or_obsolete`).
+/// which `Carried::or_obsolete` drops if only their key is lost and they are no longer needed.
 async fn read_earlier_export(
     helper: &Helper,
 ) -> Result<(Carry, Result<Carried, DataError>), DataError> {

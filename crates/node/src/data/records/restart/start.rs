@@ -4,6 +4,10 @@
 //! The restores are recorded before the first file changes, and no binary may start while one is
 //! unfinished. A daemon that crashes halfway therefore repeats them. The *backup* is the copy that
 //! `roll --back-up-data` makes, and that its rollback restores completely.
+//!
+//! One restart can have several *attempts*, such as an update from A to B and then its rollback. `attempts`
+//! holds what they share, and `Started` only the latest start. If that rollback restores every file from the
+//! origin's copy, A is *back on its own files*: they hold nothing that B has written.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, Fence, Finding, Restore, Start, WrongState, models_of};
@@ -82,6 +86,7 @@ impl Records {
         let pending = restart.attempts_mut().pending.take();
         let Pending { start, .. } = pending.ok_or(WrongState::NoDecision)?;
         let mut attempts = restart.attempts().clone();
+        // The first copy of the files that the origin's binary left becomes the origin's copy.
         if restart.needs_origin_copy() {
             attempts.origin.copy.clone_from(&saved);
         }
@@ -94,6 +99,7 @@ impl Records {
         }
         // The new start resets `missing`, so remember in which models the previous process lacked records.
         attempts.suspect.extend(models_of(restart.missing()));
+        // The time for which the data could not be checked is counted from each start.
         attempts.unchecked_since_unix_ms = None;
         if start.restores_backup {
             // The restore of a backup discards the later data on purpose. Forget that data, so that no
