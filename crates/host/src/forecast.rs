@@ -48,15 +48,6 @@ pub struct Forecaster<'a> {
     pub has_no_balancer: bool,
 }
 
-/// The cached warnings and the firewall test, which decide whether the forecast needs the slow probes.
-struct QuickChecks {
-    /// Counting, the rehearsal's sandbox or the listener may not work, so each must be probed. If false,
-    /// all three are assumed to work.
-    has_trouble: bool,
-    /// How the operator's firewall would lock the daemon out.
-    firewall: Option<String>,
-}
-
 impl Forecaster<'_> {
     /// Predicts the restart's effect on data and clients.
     pub async fn forecast(&self) -> Forecast {
@@ -72,36 +63,35 @@ impl Forecaster<'_> {
             forecast.erases = self.erased_models(&launch).await;
         }
 
-        let checks = self.quick_checks().await;
-        if checks.has_trouble {
-            let is_countable = adapter.is_countable().await;
-            // A database whose records cannot be counted gets no data checks, and so no listener.
-            if is_countable == Some(false) && adapter.can_refuse_clients() {
-                forecast.clients = Some(ClientImpact::Unprotected);
-            }
-            if is_countable != Some(true) {
+        // Probing the counts, the rehearsal's sandbox and the listener is slow. All three are assumed to
+        // work unless a cached warning or the firewall test gives a reason for doubt.
+        let (warnings, firewall) = tokio::join!(self.preview.warnings(), self.firewall_obstacle());
+        let needs_probes = !warnings.is_empty() || firewall.is_some();
+        if needs_probes {
+            // Predict nothing further if the database does not say whether its records can be counted.
+            let Some(is_countable) = adapter.is_countable().await else {
+                return forecast;
+            };
+            if !is_countable {
+                // Such a database gets no data checks, and so no listener.
+                if adapter.can_refuse_clients() {
+                    forecast.clients = Some(ClientImpact::Unprotected);
+                }
                 return forecast;
             }
         }
 
         let forgets = timeout(FORGETS_TIMEOUT, Box::pin(self.forgotten(&launch))).await;
         forecast.forgets = forgets.unwrap_or_default();
-        if checks.has_trouble && !is_in_memory {
+        if needs_probes && !is_in_memory {
             forecast.cannot_rehearse = self.is_unavailable(Job::ProbeSandbox).await;
         }
         if adapter.can_refuse_clients() {
-            self.add_listener_forecast(&mut forecast, &launch, checks)
+            let cannot_listen = needs_probes && self.is_unavailable(Job::ProbeListener).await;
+            self.add_listener_forecast(&mut forecast, &launch, cannot_listen, firewall)
                 .await;
         }
         forecast
-    }
-
-    async fn quick_checks(&self) -> QuickChecks {
-        let (warnings, firewall) = tokio::join!(self.preview.warnings(), self.firewall_obstacle());
-        QuickChecks {
-            has_trouble: !warnings.is_empty() || firewall.is_some(),
-            firewall,
-        }
     }
 
     /// Tests whether the operator's firewall would lock the daemon out. While the listener shuts clients
@@ -115,20 +105,21 @@ impl Forecaster<'_> {
     }
 
     /// Adds what depends on the listener: what clients see, and whether the peers' writes are stored.
+    /// `firewall` is the result of `firewall_obstacle`.
     async fn add_listener_forecast(
         &self,
         forecast: &mut Forecast,
         launch: &Launch,
-        checks: QuickChecks,
+        cannot_listen: bool,
+        firewall: Option<String>,
     ) {
-        let cannot_listen = checks.has_trouble && self.is_unavailable(Job::ProbeListener).await;
         if cannot_listen {
             let has_peers = !CommandLine::of(launch).peers.is_empty();
             forecast.misses_writes =
                 has_peers && self.catalog.adapter.accepts_replication().await == Some(true);
         } else {
             // Only a running listener makes the daemon use the address that the firewall blocks.
-            forecast.firewall = checks.firewall;
+            forecast.firewall = firewall;
         }
         if let Ok(listener) = local_settings(self.address, Some(launch)).await {
             let impact = if cannot_listen || !listener.refuses_clients {

@@ -1,7 +1,8 @@
 //! Lifts the fence when a restart goes wrong. A host without a protector has no fence.
 //!
 //! If the database does not start even in a rollback, the firewall rules may be the cause: the previous
-//! binary used to run on this host. The host then makes a last, *unfenced* attempt to start it.
+//! binary used to run on this host. The host then makes a last, *unfenced* attempt to start it. The protector
+//! calls the beginning of that attempt `step_aside`, and its end `step_back`.
 
 use aegis_updates_model::base::digest::Digest;
 
@@ -10,7 +11,8 @@ use super::Executor;
 /// How an unfenced attempt has ended.
 #[derive(PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// The host reports the firewall rules as the cause of the earlier failures.
+    /// The database has started without the firewall rules, so the host reports them as the cause of the
+    /// earlier failures.
     Started,
     Failed,
 }

@@ -2,6 +2,10 @@
 //!
 //! A process manager may start the database again as soon as it exits. `stop` therefore prepares that next
 //! start before it sends the signal.
+//!
+//! The *restart guard* keeps a primary that has exited outside a plan from starting again and overwriting its
+//! replicas' data. It relies on a file in which the health probes record the database's role. A planned stop
+//! deletes that file.
 
 use aegis_updates_fail_point::fail_point;
 use aegis_updates_host_managers::ManagerError;
@@ -48,8 +52,8 @@ impl Executor {
         let killed = match stopped {
             Ok(killed) => killed,
             Err(error) => {
-                // The database may still be running, but its restart guard was released above. Make the
-                // next health probe record its role again.
+                // The database may still be running, so make the next health probe write the restart
+                // guard's file again.
                 self.role_recorder.invalidate().await;
                 return Err(self.describe_failed_stop(error).await);
             }
@@ -71,7 +75,8 @@ impl Executor {
         if let Some(protector) = &self.protector
             && let Ok(Some(installed)) = installed
         {
-            // The swap has normally taken the start lock, but a plain restart or a retry has no swap.
+            // If files must be copied or restored first, nothing may start the binary yet. The swap has
+            // normally taken the start lock, but a plain restart or a retry has no swap.
             if protector.delays_start_of(installed).await {
                 self.lock_start().await?;
             }
@@ -79,8 +84,8 @@ impl Executor {
         }
         self.prepare_service_for_stop(stays_down).await?;
         self.select_settings(Moment::Stop { stays_down }).await?;
-        // The manager may start the installed binary at once, unless the start lock prevents that. A binary
-        // file that this node shares with others must by then be no older than the installed binary.
+        // `shared_file` is a binary that several nodes on this host run. If the manager may start the database
+        // at once, that file must by then be no older than this node's installed binary.
         if !stays_down
             && self.shared_file.is_some()
             && !self.is_start_locked().await

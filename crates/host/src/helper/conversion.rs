@@ -33,7 +33,8 @@ pub(crate) async fn run(
     let data = location.open()?;
     let store = location.store(&data)?;
     // Check that the disk has room for the export. The returned lock makes other nodes on this disk wait if
-    // they need the same space, so it must be held until the scratch directory is removed.
+    // they need the same space, so it must be held until the scratch directory is removed. Without
+    // `is_serving`, this node waits for the others only if the export would not fit otherwise.
     let is_serving = false;
     let _room = reserve_scratch(&data, &store, is_serving, &is_wanted)?;
     let convert = async {
@@ -62,17 +63,17 @@ pub(crate) async fn export(
     let model = Path::new(&conversion.model);
     let original = data.inspect(model)?;
     let mode = original.map_or(0o600, |it| it.permissions().mode() & 0o666);
-    let directory = Path::new(EXPORT);
-    scratch.run("create", directory, |path| fs::create_dir(path))?;
-    let create = |name: &str| {
-        let created = scratch.run("create", &directory.join(name), |path| {
+    let export_dir = Path::new(EXPORT);
+    scratch.run("create", export_dir, |path| fs::create_dir(path))?;
+    let create_file = |name: &str| {
+        let created = scratch.run("create", &export_dir.join(name), |path| {
             let file = File::create_new(path)?;
             file.set_permissions(Permissions::from_mode(mode))?;
             Ok(file)
         });
         created.map_err(DataError::from)
     };
-    let reading = adapter.as_aegis()?.export_documents(create).await?;
+    let reading = adapter.as_aegis()?.export_documents(create_file).await?;
     // The model's directory may hold files that the database does not list as a collection, for example
     // because it could not read them. A restore of the export would delete those files, so they are added
     // to the export unchanged.
@@ -81,13 +82,13 @@ pub(crate) async fn export(
     for entry in entries {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let is_file = data.inspect(&entry)?.is_some_and(|it| it.is_file());
-        let is_exported = scratch.inspect(&directory.join(&*name))?.is_some();
+        let is_exported = scratch.inspect(&export_dir.join(&*name))?.is_some();
         let is_collection = name
             .strip_suffix(".json")
             .is_some_and(|it| collections.contains_key(it));
         if is_file && !is_exported && !is_collection {
             let source = data.open_file(&entry)?;
-            copy_contents(&source, &create(&name)?).map_err(io_context("copy", &entry))?;
+            copy_contents(&source, &create_file(&name)?).map_err(io_context("copy", &entry))?;
         }
     }
     Ok(reading)
@@ -103,5 +104,6 @@ pub(crate) fn keep(
     store: &CopyStore,
 ) -> Result<(), DataError> {
     let export_bytes = store.save_export(data, &conversion.copy, &conversion.model)?;
-    check_room(data, store, 1, export_bytes)
+    let copies = 1;
+    check_room(data, store, copies, export_bytes)
 }

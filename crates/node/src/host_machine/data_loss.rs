@@ -13,7 +13,6 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::Database;
 use serde::{Deserialize, Serialize};
 
 use super::action::DataCopy;
@@ -48,6 +47,8 @@ impl Work {
         else {
             return None;
         };
+        // If the target is its own rollback target, the data may still be another binary's: the one that
+        // was using it at the commit point. If that is the target too, no copy is made.
         let binary = if rollback_target.digest == target.digest {
             let previous = self.restart.previous_binary;
             previous.filter(|previous| *previous != target.digest)?
@@ -86,18 +87,16 @@ pub(super) fn track_client_writes(context: &mut StepContext) {
     let (Some(record), Some(probe)) = (&mut context.ledger.data_copy, &context.memory.probe) else {
         return;
     };
-    let Database {
-        digest, installed, ..
-    } = probe.database;
+    let running = probe.database.digest;
+    let installed = probe.database.installed;
     // Forgetting the copy needs an up-to-date probe: one taken after the host's last action, and not while
     // a newly installed binary is waiting for its first start (`swapped`).
     let is_fresh = probe.at_ms >= context.memory.changed_ms && !context.ledger.binaries.swapped;
-    // `digest` is the running binary, and `installed` is the one that the next start would run. The first
-    // branch handles any binary but the old one. Clients can write to it once it is healthy and in
-    // rotation.
-    if digest.or(installed) != Some(record.binary) {
+    let is_another_binary = running.or(installed) != Some(record.binary);
+    if is_another_binary {
+        // Clients can write to it once it is healthy and in rotation.
         record.is_outdated |= context.ledger.rotation.ready && probe.reports_healthy;
-    } else if is_fresh && digest == installed {
+    } else if is_fresh && running == installed {
         context.ledger.data_copy = None;
     }
 }

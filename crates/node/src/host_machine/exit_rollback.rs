@@ -21,8 +21,10 @@
 //! ```
 //!
 //! The rollback is *superseded* if an operator gives the node other work first. The leader takes no part in
-//! any of this. A *restore*, which the module `restore` performs, installs a binary and starts the
-//! database.
+//! any of this.
+//!
+//! Here, a *restore* installs a binary, runs the data checks and starts the database. This module only
+//! begins one. The module `restore` performs it, and keeps its progress in `ledger.recovery`.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::Goal;
@@ -111,6 +113,8 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed?;
+    // The first three cases apply once the failed release is no longer installed: the target has failed, the
+    // target is still starting, or nothing is left to roll back.
     if must_reinstall(context, &probe, pending) {
         return restore::is_retry_due(context).then(|| reinstall(context, &probe, pending.failed));
     }
@@ -205,8 +209,7 @@ fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackA
             let has_timed_out = waited_ms >= context.deadlines().verify.0;
             has_timed_out && !probe.manager.stopped_by_operator && !is_superseded(context)
         }
-        // A restore whose data checks could not run clears `recovery`, the record of its progress. The
-        // reinstall must then begin again.
+        // A restore whose data checks could not run clears `recovery`. The reinstall must then begin again.
         Stage::Reinstalling => ledger.recovery.is_none(),
         Stage::Locking | Stage::Resuming | Stage::Unlocking => false,
     };

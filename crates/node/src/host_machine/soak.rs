@@ -46,8 +46,10 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
         context.request_probe();
         return Flow::Wait;
     }
+    // A successful `Effect::Check` advances the work's part to `Done`.
+    let has_passed_checks = SoakPart::from(work.progress.part) == SoakPart::Done;
     // A rollback skips the host checks, so that a broken check cannot block it.
-    if is_rollback || SoakPart::from(work.progress.part) == SoakPart::Done {
+    if is_rollback || has_passed_checks {
         // Report whether clients' SQL statements fail more often than before the update. `conclude_soak`
         // returns false while it waits for current statement counters from the database.
         if !statements::conclude_soak(context, work) {
@@ -72,7 +74,7 @@ fn wait_or_time_out(context: &mut StepContext, work: &Work, probe: &HealthProbe)
     fail_health_check(context, Step::Soaking, probe, detail)
 }
 
-/// Runs the host checks and handles their failures.
+/// Runs the host checks, or handles the failure of their last run, which is in `progress.failure`.
 ///
 /// A check that reports a failure (`FailureKind::Permanent`) is retried for `health_grace`, like an
 /// unhealthy database, and then fails the update. A check that gives no result is retried indefinitely, and

@@ -109,9 +109,12 @@ impl Confinement {
     }
 
     /// Makes the directories that are read-only for the live database read-only in the sandbox too. A
-    /// mount point that exists only in the database's own mount namespace is skipped.
+    /// mount point that exists only in the database's own mount namespace is skipped, and a mount that
+    /// fails is ignored.
     pub(super) async fn restrict_mounts(&self) {
-        // Bind each directory onto itself, so that it becomes a mount point with flags of its own.
+        // Bind each directory onto itself, so that it becomes a mount point with flags of its own. A writable
+        // `/var/lib/db` then stays writable below a read-only `/var`. `/`, the only path without a parent, is
+        // a mount point already.
         let all = self.read_only.union(&self.writable);
         for path in all.filter(|path| path.parent().is_some() && path.is_dir()) {
             let _ = run_tool(tool_command("mount").arg("--rbind").args([path, path])).await;

@@ -31,7 +31,8 @@ struct Replaced {
 }
 
 /// Adds to `REPLACED_FILE` the exported values that newer ones have replaced, so that an operator can
-/// still read them. `values` holds those that a merge overwrote, and those that the import skipped.
+/// still read them. `values` has two sources: those that a second export overwrote with the vault's newer
+/// values before any import, and those that the import skipped because the vault had a newer value.
 pub(super) async fn keep_replaced(
     helper: &Helper,
     key: &ExportKey,

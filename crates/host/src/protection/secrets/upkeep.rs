@@ -9,8 +9,8 @@
 //! - The *stop unit* is a systemd unit that exports the secrets when systemd stops the holder. To *arm*
 //!   it is to create it for that process.
 //!
-//! A plan's actions lock the host's stored state, as a `Session` does. If that lock is taken, this module
-//! skips its step.
+//! A step that changes the stored `Carry` needs a `Session`, which locks the host's stored state. If a plan's
+//! action has that lock, the step is skipped, and the monitor decides again a second later.
 
 use std::time::Duration;
 
@@ -137,8 +137,8 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Updates `is_export_from_stop` from the `Carry`, and resets the `HolderWatch` if the holder has
-    /// changed.
+    /// Sets `is_export_from_stop` if the `Carry` shows such an export, and keeps it set until the host knows
+    /// whether a plan is active. Resets the `HolderWatch` if the holder has changed.
     fn track_carry(&mut self, carry: &Carry) {
         let is_cluster_unknown = self.protector.plan_activity() == PlanActivity::Unknown;
         self.is_export_from_stop =
@@ -155,10 +155,7 @@ impl<'a> SecretsUpkeep<'a> {
     async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, DataError> {
         let helper = &self.protector.site.helper;
         let plan = self.protector.plan_activity();
-        let has_vault_changed = self.is_vault_check_due(carry, plan)
-            && self
-                .vault_written(state)
-                .is_some_and(|it| carry.has_changed(it));
+        let has_vault_changed = self.sees_vault_change(state, carry, plan);
         Ok(CarryFacts {
             plan,
             is_node_failing: self.protector.is_failing(),
@@ -170,17 +167,23 @@ impl<'a> SecretsUpkeep<'a> {
         })
     }
 
-    /// Whether to read the modification time of the vault's files now. That is done at intervals, or on
-    /// every call if a change would be urgent.
-    fn is_vault_check_due(&self, carry: &Carry, plan: PlanActivity) -> bool {
+    /// Whether the vault's files show that the holder has changed a secret. Unless a change would be urgent,
+    /// the files are inspected only once per `CHECK_INTERVAL`, and this returns false in between.
+    fn sees_vault_change(&self, state: &State, carry: &Carry, plan: PlanActivity) -> bool {
         // A crash is reported as a loss only if the host has seen a secret.
         let awaits_first_secret = carry.holder().is_some_and(|it| !it.has_stored_secrets());
+        // Until the export is renewed, a crash or a reboot would lose the change.
         let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
-        awaits_first_secret || may_renew || self.holder.is_check_due()
+        let is_due = awaits_first_secret || may_renew || self.holder.is_check_due();
+        let has_changed = |written_unix_ms| carry.has_changed(written_unix_ms);
+        is_due && self.vault_written(state).is_some_and(has_changed)
     }
 
-    /// Returns when the vault's files were last written with secrets, or `Some(None)` if they hold
-    /// none. Returns `None` if there is no data directory, or if the daemon's systemd sandbox hides it.
+    /// Inspects the vault's files, and returns:
+    ///
+    /// - `Some(Some(unix_ms))` if they hold secrets, which were last written at that time.
+    /// - `Some(None)` if they hold none.
+    /// - `None` if there is no data directory, or if the daemon's systemd sandbox hides it.
     fn vault_written(&self, state: &State) -> Option<Option<u64>> {
         let location = self.protector.site.location_of(state.last_launch())?;
         vault_written_in(&location.path).ok()

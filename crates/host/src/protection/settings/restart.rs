@@ -54,10 +54,10 @@ impl StartSettings {
     /// Does the work of `select`: advances the staged edit's phase and, under PM2, passes the edit or its
     /// reverse to PM2.
     ///
-    /// The direction is `Forward` (apply the edit) if the plan that staged the edit starts its target
-    /// binary, and `Back` (undo it) for any other start. This does nothing until `Direction::is_due`
-    /// accepts the `moment`. An edit is applied just before the start, or before the stop if the process
-    /// manager may restart the database automatically. It is undone only once no process runs.
+    /// | Direction | Applies to | Due |
+    /// |---|---|---|
+    /// | `Forward` (apply) | The target binary of the plan that staged the edit | Before the start, or before the stop if the process manager may restart the database automatically |
+    /// | `Back` (undo) | Any other start | Once no process runs |
     async fn try_select(
         &self,
         work: Option<&Work>,
@@ -88,10 +88,10 @@ impl StartSettings {
             // Only PM2 has to be told about the settings.
             return state.persist().await;
         };
-        // `earlier` and `current` are what the ecosystem file declared before and after the edit. One of
-        // them is stored as the `baseline`, with which the daemon later compares the file to find the
-        // operator's next edit. The baseline must therefore match the settings that the database starts
-        // with.
+        // The daemon finds an edit by comparing the ecosystem file with a stored `baseline`, which must
+        // therefore match the settings in effect. For example, an operator changes `LOG=info` (`earlier`) to
+        // `LOG=debug` (`current`). A rollback makes `info` the baseline again, so that the next plan finds the
+        // same edit.
         let (edit, baseline) = if direction == Direction::Forward {
             (staged.next.edit.clone(), current)
         } else if staged.phase == EditPhase::Restoring {

@@ -20,8 +20,8 @@ use crate::supervisor::child::DatabaseProcess;
 use crate::supervisor::protocol::Outcome;
 use crate::supervisor::selection::{self, AllowedBinary};
 
-/// How often a start that `LeaderGuard` holds is tried again.
-const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// How often a start that `LeaderGuard` delays is tried again.
+const GUARD_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The cause of a start.
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ impl SupervisorLoop {
                 tracing::error!("{why}");
             }
             self.problem = Some(why.clone());
-            self.start_at = Some(Instant::now() + HOLD_CHECK_INTERVAL);
+            self.start_at = Some(Instant::now() + GUARD_RETRY_INTERVAL);
             return Outcome::NotAllowed { why };
         }
         self.rotate_log().await;
@@ -48,7 +48,8 @@ impl SupervisorLoop {
             tracing::error!(%why, "failed to start the database");
             self.problem = Some(why.clone());
             let now = Instant::now();
-            self.start_at = Some(now + self.backoff.record_failure(now, Duration::ZERO));
+            let uptime = Duration::ZERO;
+            self.start_at = Some(now + self.backoff.record_failure(now, uptime));
         }
         self.set_database(self.database_identity()).await;
         outcome
@@ -73,6 +74,7 @@ impl SupervisorLoop {
     async fn select_binary(&self, start: Start) -> anyhow::Result<AllowedBinary> {
         let digests = Arc::clone(&self.digests);
         let settings = self.settings.clone();
+        // The binary of the last start request, which may run even if the allowlist lacks it.
         let expected = self.expected_digest;
         let is_requested = matches!(start, Start::Requested(_));
         let last = self.state.last_binary;
@@ -150,7 +152,8 @@ impl SupervisorLoop {
         if earlier != Some(program.digest) && !start_lock::is_locked(&self.settings.install()) {
             self.state_file.write(self.state.clone()).await;
         }
-        // A saved binary is in the daemon's private directory, unless the release consists of several files.
+        // The database's user cannot reach a fallback binary by its path, because it is in the daemon's
+        // private directory. With `release_link`, it is in its own release directory instead.
         let is_private = program.fallback_reason.is_some() && self.settings.release_link.is_none();
         let spawned =
             DatabaseProcess::start(&program.path, is_private, launch, &self.settings.log).await;

@@ -3,7 +3,9 @@
 //!
 //! An item with more live records than both the target and the writer read in their trials is only a
 //! *suspect*, because clients keep writing. It becomes a loss if the files still lack the records after the
-//! database has saved again.
+//! database has saved again. For example, a table has 100 rows live and 90 in both trials. If it later has
+//! 103 live, clients explain the difference. If it still has 100 live and 90 in the files after a save, a
+//! restart would lose 10 rows.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -43,16 +45,16 @@ pub(super) fn find(
     let renamed_for_writer = renamed_tables::suspects(&checked, writer);
     renamed.retain(|table| renamed_for_writer.contains(table));
 
-    // The live counts of the items that are larger than in both trials.
+    // Keep the items that have more records live than in both trials.
     let mut suspects = checked;
     suspects.retain(|model, item, count| count > target.count(model, item).unwrap_or(0));
     suspects.retain(|model, item, count| count > writer.count(model, item).unwrap_or(0));
 
-    let is_saved = suspects.models.is_empty() && renamed.is_empty();
+    let has_no_suspects = suspects.models.is_empty() && renamed.is_empty();
     // A situation other than `Verified` means that an earlier restart has not passed its checks, so the
     // node is out of rotation. Confirming the suspects takes a wait for saves, which would prolong that
     // outage. No loss is reported then.
-    if is_saved || facts.situation != Situation::Verified {
+    if has_no_suspects || facts.situation != Situation::Verified {
         return Ok(Vec::new());
     }
     match confirm(facts, live, suspects, renamed, target) {
@@ -105,8 +107,9 @@ fn outlasting_saves(
     drop_explained_by_clients(&mut suspects, facts.ask_for_recount()?, target);
     for after_save in &facts.answers.after_save {
         match after_save {
-            _ if suspects.models.is_empty() => break,
             Ok(later) => drop_explained_by_clients(&mut suspects, later, target),
+            // A failed count matters only while suspects remain.
+            Err(_) if suspects.models.is_empty() => break,
             Err(why) => return Err(Objection::Failed(why.clone()).into()),
         }
     }
@@ -127,8 +130,8 @@ fn outlasting_saves(
     Ok(losses)
 }
 
-/// Returns `SAVES_MAX` if clients could have caused every suspect, and otherwise 1. They could only in the
-/// rehearsal, while the node still serves, and only for an item that exists in the files.
+/// Returns `SAVES_MAX` if clients could have caused every suspect, and otherwise 1. Clients can write only
+/// during the rehearsal, and cannot explain why a whole item is absent from the files.
 fn saves_to_await(facts: &Facts, suspects: &Reading, target: &Reading) -> usize {
     let is_in_files =
         |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());

@@ -1,19 +1,17 @@
 //! Restores data files before a binary starts, while the database is stopped. The data decision has already
 //! chosen the restores, and passes them in a `Start`.
 //!
-//! A *restore* replaces the files of some models, or all files, with those of a copy. The order of the steps
-//! makes a crash of the daemon harmless:
+//! A *restore* replaces the files of some models, or all files, with those of a copy. A *backup* is the copy
+//! that `roll --back-up-data` makes. A rollback restores all of it, and so deliberately discards every later
+//! write. The order of the steps makes a crash of the daemon harmless:
 //!
 //! 1. Check that every source copy exists. Nothing has changed yet.
 //! 2. Save the live files as a new copy. If this step is repeated after a crash, it reuses that copy.
 //! 3. Record the restores. No binary may start until they have completed.
 //! 4. Replace the files.
-//! 5. If the source was made by `roll --back-up-data`, delete it.
+//! 5. If the source is a backup, delete it.
 //!
 //! After a crash, the next data check calls `finish_restores`, which repeats steps 4 and 5.
-//!
-//! A *`--back-up-data` copy* is a copy of the whole directory that `roll --back-up-data` makes. A
-//! rollback restores all of it, and so deliberately discards every later write.
 
 use aegis_updates_model::data::{
     CopyId, CopyInfo, DataError, DataTask, Finding, Objection, Restore, Start,
@@ -46,15 +44,13 @@ impl<H: DataHost> Step<'_, H> {
         let saved = self.save(task, pending, purpose).await?;
         let replaced = saved.as_ref().map(|(copy, _)| copy);
         for restore in &start.restores {
-            if let Some(finding) = self.describe(restore, replaced.cloned()).await? {
+            if let Some(finding) = self.restore_finding(restore, replaced.cloned()).await? {
                 self.records.add_finding(finding);
             }
         }
         // The copy from step 2 (`replaced`) holds the data that the operator has agreed to lose. Protect it
-        // from early deletion, in case that consent was a mistake.
-        //
-        // If this is a retry, an earlier attempt may already have overwritten that data. It is then in the
-        // earlier attempt's copy, which the verification after the start protects.
+        // from early deletion, in case that consent was a mistake. In a retry, that data may instead be in
+        // the first attempt's copy, which the verification after the start protects.
         if let Some(copy) = replaced
             && self.may_discard_records(task, &start)
         {
@@ -76,7 +72,7 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Returns the operator's note about a restore, unless it changes no model's files. `replaced` is the
     /// copy of the files from before the restore.
-    async fn describe(
+    async fn restore_finding(
         &mut self,
         restore: &Restore,
         replaced: Option<CopyId>,
@@ -85,7 +81,10 @@ impl<H: DataHost> Step<'_, H> {
         let models = match &restore.models {
             Some(models) => models.clone(),
             // Every file is restored, so the note names the models that differ.
-            None => &self.host.changed_models(&from).await? & &self.host.layout().restorable,
+            None => {
+                let changed = self.host.changed_models(&from).await?;
+                &changed & &self.host.layout().restorable
+            }
         };
         // A converted copy is not an earlier state. It holds the current data, exported in a form that
         // an older binary reads.
@@ -109,7 +108,7 @@ impl<H: DataHost> Step<'_, H> {
         let Some(restart) = self.records.restart() else {
             return Ok(());
         };
-        // A completed restore of a `--back-up-data` copy continues below, because step 5 may still be due.
+        // A completed restore of a backup continues below, because step 5 may still be due.
         if restart.is_restored() && !restart.restores_backup() {
             return Ok(());
         }
@@ -139,14 +138,13 @@ impl<H: DataHost> Step<'_, H> {
         let restored_backup = self.records.end_restores(end)?;
         self.store().await?;
         match restored_backup {
-            // Delete a restored `--back-up-data` copy, or the next rollback would restore it again.
+            // Delete a restored backup, or the next rollback would restore it again.
             Some(copy) => self.host.delete(&copy).await,
             None => Ok(()),
         }
     }
 
-    /// Refuses `task` if the restore of a `--back-up-data` copy was interrupted, and `task` would not
-    /// repeat that restore.
+    /// Refuses `task` if the restore of a backup was interrupted, and `task` would not repeat that restore.
     ///
     /// The live files are then a mix of two states. The data checks would take that mix for the correct
     /// data, pass, and delete the only copy that can repair it. If that copy is already gone, no repair
@@ -188,7 +186,7 @@ impl<H: DataHost> Step<'_, H> {
 /// Returns the restore that undoes a forbidden `restore`. An earlier daemon process may have allowed that
 /// restore and run a part of it.
 ///
-/// Before the restore of a `--back-up-data` copy `X`, step 2 saves the live files as `replaced-X`.
+/// Before the restore of a backup `X`, step 2 saves the live files as `replaced-X`.
 /// Restoring `replaced-X` gives the database its whole replication log back. If there is no such copy,
 /// this returns `None`.
 ///

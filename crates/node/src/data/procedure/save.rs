@@ -33,7 +33,7 @@ pub enum Purpose<'a> {
 
 impl<H: DataHost> Step<'_, H> {
     /// Records the `pending` decision, and copies the live files. A failed copy is an error, unless
-    /// `is_optional` allows the start without a copy.
+    /// `may_skip_copy` allows the start without a copy.
     ///
     /// Returns the copy's ID and the current fence, or `None` if no copy was made. As long as that fence
     /// lasts, the copy is known to hold every write of a client.
@@ -52,14 +52,16 @@ impl<H: DataHost> Step<'_, H> {
         }
         // The binary that last ran on the files. The copy is labeled with it.
         let writer = restart.last_binary();
+        // The live files are still the origin's, and have no copy yet. That is usual at a restart's first
+        // attempt, and ends once another binary has run on them.
         let is_origin = restart.needs_origin_copy();
-        // An update with `--back-up-data` needs a copy of its owner's files. If the live files are the
-        // origin's and that owner wrote them, the copy made here serves as the `--back-up-data` copy.
-        // Otherwise `ensure_whole_copy` provides it.
+        // An update from A to B with `--back-up-data` needs a copy of A's files. Normally, the copy made here
+        // is that one. If not, as in a retry after B has run, `ensure_whole_copy` provides it.
         let backup_id = match purpose {
             Purpose::BackedUpUpdate(id, owner) if is_origin && owner == writer => Some(id),
             Purpose::BackedUpUpdate(..) | Purpose::Rollback | Purpose::Other => None,
         };
+        // `pending.save` is set if an earlier call has reserved an ID.
         let id = match &pending.save {
             Some(id) => id.clone(),
             None => self.allocate_id(start, backup_id).await?,
@@ -69,7 +71,7 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await?;
         let kind = if backup_id == Some(&id) {
             CopyKind::WholeDirectory
-        } else if is_origin && is_plain_update(task, start) {
+        } else if is_origin && discards_no_records(task, start) {
             CopyKind::BeforeUpdate
         } else {
             CopyKind::Replaced
@@ -85,7 +87,7 @@ impl<H: DataHost> Step<'_, H> {
         }
         match saved {
             Ok(()) => {}
-            Err(_) if is_optional(task, writer, start) => return Ok(None),
+            Err(_) if may_skip_copy(task, writer, start) => return Ok(None),
             Err(why) => return Err(why),
         }
         // A rollback may need the copy from before a change of binary, so protect it until it expires.
@@ -143,7 +145,7 @@ impl<H: DataHost> Step<'_, H> {
 
 /// Whether the start discards no records: it is no rollback, and restores nothing or only *converted*
 /// files, which hold the current records in a format that an older binary can read.
-fn is_plain_update(task: &DataTask, start: &Start) -> bool {
+fn discards_no_records(task: &DataTask, start: &Start) -> bool {
     !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted())
 }
 
@@ -153,7 +155,7 @@ fn is_plain_update(task: &DataTask, start: &Start) -> bool {
 ///   acknowledged write.
 /// - A rollback starts the binary that wrote the files, and restores none of them. No file is replaced or
 ///   read by another binary.
-fn is_optional(task: &DataTask, writer: Digest, start: &Start) -> bool {
+fn may_skip_copy(task: &DataTask, writer: Digest, start: &Start) -> bool {
     let returns_to_writer = task.is_rollback && task.target == writer;
     start.returns_to_origin() || (returns_to_writer && start.restores.is_empty())
 }

@@ -1,8 +1,12 @@
 //! Stores what the trials before a restart have shown, so that later steps need not repeat them.
 //!
-//! Each result is stored with the binaries that it is about, and is returned only for those. A binary's
-//! *survivors* are the models that are presumed to exist only in memory, such as the vault, but that it
-//! still had after its start in a trial.
+//! Each result is stored with the binaries that it is about, and applies only to those:
+//!
+//! | Field | Binaries | Result |
+//! |---|---|---|
+//! | `rehearsed` | The target | Its *survivors*: the models that are presumed to exist only in memory, such as the vault, but that it still had after its start |
+//! | `readable` | `[target, writer]` of a rollback | The target's counts of the models that it can read |
+//! | `file_history.cleared` | `[writer, target]` | The top-level files and directories of no known model in which this change of binary loses nothing |
 
 use std::collections::BTreeSet;
 
@@ -12,6 +16,7 @@ use aegis_updates_model::data::{Baseline, DataTask, History, Reading, Start};
 use super::Records;
 
 impl Records {
+    /// Returns what earlier trials have shown about the files that belong to no known model.
     pub(crate) const fn file_history(&self) -> &History {
         &self.file_history
     }
@@ -36,9 +41,7 @@ impl Records {
         self.file_history.cleared = None;
     }
 
-    /// Records two results of the trials behind `start`, the decision to start `target`, so that later
-    /// steps need not repeat those trials: which files of no known model are safe under this change of
-    /// binary, and the target's survivors.
+    /// Records the cleared files and the survivors from `start`, the decision to start `target`.
     pub(crate) fn record_trials(&mut self, writer: Digest, target: Digest, start: &Start) {
         self.file_history.cleared = if start.cleared_entries.is_empty() {
             None
