@@ -51,6 +51,7 @@ impl Executor {
         {
             aegis.store_trust().await;
         }
+        // With a `process_error`, the state machine does not act on the database.
         let process_error = match inspection.error {
             Some(error) => Some(error),
             None => self.find_mismatch(identity, &mut response, drained).await,
@@ -59,7 +60,8 @@ impl Executor {
         let health = response.health;
         let is_running = identity.is_some();
         let is_access_refused = response.is_access_refused && is_running;
-        // A database that could not be asked must not be treated as dead.
+        // `unknown_reason` means that the health check could not be run at all. If a process may exist, that
+        // counts as a response, so that the database is not treated as dead.
         let may_be_alive =
             response.unknown_reason.is_some() && (is_running || process_error.is_some());
         let database = Database {
@@ -126,8 +128,9 @@ impl Executor {
         latest.probe.as_ref().is_some_and(|it| !it.database.healthy)
     }
 
-    /// Returns why `response` does not show the health of the `running` process, if it does not. May
-    /// instead add a hint to the detail of an unhealthy response.
+    /// Returns why `response` does not show the health of the `running` process: another process has
+    /// responded, the check could not be run, or it went to the wrong port. Returns `None` if the response
+    /// can be trusted. For a `drained` node, a wrong port is only added to the response's detail.
     async fn find_mismatch(
         &self,
         running: Option<ProcessIdentity>,
@@ -145,6 +148,7 @@ impl Executor {
             return response.unknown_reason.clone();
         }
         let port = self.paths.port;
+        // `None` means that the process has the configured port, or none yet, so it really is unhealthy.
         let actual_port = run_blocking(move || proc::listens_elsewhere(pid, port)).await?;
         // A drained node may be in the middle of an update, and its new release may hang before it opens
         // the client port. Leave that as bad health, so that the update is rolled back.

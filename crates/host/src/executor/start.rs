@@ -32,18 +32,22 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
         self.prepare_start(*digest, launch_config).await?;
+        // The guard keeps a former replication leader from overwriting its followers' newer data.
         if let Some(why) = self.restart_guard_refusal().await {
             self.crashes.end_restart(None);
             return Err(process_failure(ManagerError::NotAllowed { why }));
         }
         let started_at = Instant::now();
         let started = self.launch(*digest, launch_config, time_limit).await;
-        self.crashes
-            .end_restart(started.as_ref().ok().map(|running| running.identity));
+        // From here on, an exit of this process counts as a crash.
+        let new_process = started.as_ref().ok().map(|running| running.identity);
+        self.crashes.end_restart(new_process);
         let running = match started {
             Ok(running) => running,
             Err(failure) => return Err(self.add_cause(failure).await),
         };
+        // If this was a rollback's last attempt, made without the firewall rules, store the peers' writes
+        // again.
         self.end_unfenced_attempt(Attempt::Started).await;
         fail_point("start.after");
         self.save_start_for_reboot().await;
@@ -76,10 +80,12 @@ impl Executor {
         {
             require_binary(running.digest, digest)?;
         }
+        // If the binary is shared, make the manager start this node's private copy.
         let relocated = self.relocate().await;
         if is_update(launch_config) {
             relocated?;
         }
+        // Choose between the operator's edited settings and the previous ones.
         let is_running = self.is_probed_process_running();
         self.select_settings(Moment::Start { is_running }).await?;
         self.upgrade_shared_file(digest).await;

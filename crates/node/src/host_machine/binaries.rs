@@ -55,12 +55,14 @@ impl Binaries {
 impl Ledger {
     /// Returns the binaries that the host may start without the leader's permit, if they are installed.
     ///
-    /// If the host knows which binary ran last, that one comes first. It may have changed the data so that
-    /// an earlier binary cannot read it. A further binary from `known_binaries` is therefore listed only if
-    /// it was chosen deliberately: it is the work's target, this host has installed it, or an operator has
-    /// accepted it.
+    /// The binary that ran last comes first. It may have changed the data so that an earlier binary cannot
+    /// read it, so another of the `known_binaries` is listed only if it was chosen deliberately: it is the
+    /// work's target, this host has installed it, or an operator has accepted it.
+    ///
+    /// The list stays empty until some binary is known. The built-in supervisor then starts any binary.
     pub fn startable_binaries(&self) -> Vec<Digest> {
         let mut known = self.known_binaries();
+        // `expected` is what the host last knew to be running (`digest`) and installed.
         if let Some(last_run) = self.expected.digest
             && !known.is_empty()
         {
@@ -177,8 +179,8 @@ fn is_irreversibly_replaced(work: &Work, probe: &HealthProbe) -> bool {
 /// been seen healthy. Recovery and later rollbacks on this host return to the last good binary, so it must
 /// not remain the previous binary, which could corrupt the migrated data.
 ///
-/// `installed` is normally the update's target. If it is the update's rollback target, that binary becomes
-/// the last good one in the same way. Any other binary changes nothing.
+/// `installed` is normally the update's target. If a later swap puts the previous binary back, that one
+/// becomes the last good one again. Any other binary changes nothing.
 pub(super) fn record_irreversible_install(context: &mut StepContext, installed: Digest) {
     if let Some(Goal::Update {
         target,

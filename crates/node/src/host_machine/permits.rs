@@ -46,7 +46,7 @@ pub(super) fn poll_permit(context: &mut StepContext, kind: PermitKind) -> Permit
     else {
         return request_permit(context, kind, context.now.ms);
     };
-    // The permit is usable if the leader has granted it and its lease has not expired.
+    // `sent_ms` is `None` if the host has rebooted since the request. The lease then counts as expired.
     let lease_end = request
         .sent_ms
         .map(|sent| sent.saturating_add(PERMIT_LEASE.0));
@@ -86,6 +86,7 @@ fn request_permit(context: &mut StepContext, kind: PermitKind, first_sent_ms: u6
     let Some(work) = &mut context.ledger.work else {
         return PermitStatus::Waiting;
     };
+    // Keep the latest reason for a rejection, which `poll_permit` reports if it gives up.
     let last_rejection = work
         .permit_attempt
         .take()
@@ -141,15 +142,16 @@ impl Work {
     /// other nodes may need for the previous step.
     const fn permit_wait_ms(&self, kind: PermitKind) -> u64 {
         let deadlines = &self.intent.deadlines;
-        let others_ms = match kind {
+        let other_nodes_ms = match kind {
             _ if !self.intent.hard_fork => 0,
             // In the rollback of a hard fork, no node serves until the old binaries run again. A longer
             // wait for a slow node would prolong that outage.
             PermitKind::Start if self.is_rollback() => 0,
+            // The drain is the first step, so no node has a previous one to finish.
             PermitKind::Drain => 0,
             PermitKind::Restart => deadlines.drain_grace.0.saturating_add(deadlines.drain.0),
             PermitKind::Start => deadlines.stop.0,
         };
-        PERMIT_WAIT.0.saturating_add(others_ms)
+        PERMIT_WAIT.0.saturating_add(other_nodes_ms)
     }
 }

@@ -8,6 +8,10 @@
 //! Every second, each node's daemon publishes a `Sharer` report, reads those of the others, and calls
 //! `decide`. Throughout this module, "the file" is the shared file, and the parameter `file` is the digest
 //! of its current content. The file *follows* a binary by being replaced with it.
+//!
+//! For example, db1 and db2 share a file that holds 0.2.6. When db1 is about to start 0.3.0, that becomes
+//! its `settled` binary, and the file follows. If db1 rolls back, 0.3.0 becomes its `rejected` binary. The
+//! file then returns to 0.2.6, unless db2 has settled on 0.3.0 in the meantime.
 
 #[cfg(test)]
 mod tests;
@@ -122,14 +126,10 @@ impl Sharer {
     /// downgrade, because the file's newer version stays safe to start, and if the node's configuration
     /// cannot start the shared file.
     pub fn expect_start(&mut self, target: &Binary) -> bool {
-        let is_no_downgrade_from =
-            |it: &Binary| is_below(&it.version, &target.version) || it == target;
-        let must_follow = self.access == Access::Direct
-            && self
-                .history
-                .settled
-                .as_ref()
-                .is_none_or(is_no_downgrade_from);
+        let settled = self.history.settled.as_ref();
+        let is_upgrade_or_same =
+            settled.is_none_or(|it| is_below(&it.version, &target.version) || it == target);
+        let must_follow = self.access == Access::Direct && is_upgrade_or_same;
         if must_follow {
             self.history.settle(target.clone());
         }
@@ -137,7 +137,7 @@ impl Sharer {
     }
 
     /// Whether a start from the shared file would undo this node's rollback.
-    fn is_exposed_to(&self, file: Digest) -> bool {
+    fn has_rollback_undone_by(&self, file: Digest) -> bool {
         self.access == Access::Direct && self.history.rejected == Some(file)
     }
 
@@ -149,7 +149,7 @@ impl Sharer {
     /// installing the same binary again.
     pub fn awaits_report_of<'a>(&self, file: Digest, sharers: &'a Sharers) -> Option<&'a NodeName> {
         let wants_other_binary = highest(file, sharers).is_some_and(|it| it.digest != file);
-        if self.is_exposed_to(file) && wants_other_binary && !self.is_in_plan {
+        if self.has_rollback_undone_by(file) && wants_other_binary && !self.is_in_plan {
             first_unresponsive(sharers)
         } else {
             None
@@ -159,7 +159,7 @@ impl Sharer {
     /// If the file still holds a binary that this node has rolled back, returns the nodes that keep it
     /// there: those that need that binary, and that no plan is about to change.
     pub fn held_back_by<'a>(&self, file: Digest, sharers: &'a Sharers) -> Vec<&'a NodeName> {
-        if !self.is_exposed_to(file) {
+        if !self.has_rollback_undone_by(file) {
             return Vec::new();
         }
         let mut nodes = Vec::new();

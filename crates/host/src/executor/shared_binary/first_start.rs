@@ -62,19 +62,17 @@ impl Executor {
         let node = &latest.ledger.as_ref()?.node;
         let target = latest.target()?;
         // `state.own` is this node's report to the other daemons. `expect_start` records a start in a
-        // report, and returns whether that start requires a replacement. The start has not happened yet, so
-        // this function calls `expect_start` only on clones of the report.
-        let concerns_file = state.own.clone().expect_start(target);
-        if !concerns_file {
+        // report. This start has not happened yet, so only clones of the report may record it.
+        let needs_replacement = state.own.clone().expect_start(target);
+        if !needs_replacement {
             return None;
         }
         // Move this node to its private copy, if it has not moved yet.
         self.run_pass(shared_file, state).await.ok()?;
-        // The survey holds the report of each node that shares the file.
-        let mut survey = self
-            .survey(shared_file, state, node, &latest)
-            .await
-            .ok()??;
+        // The survey holds a clone of each node's report. There is none if the shared file is unreadable.
+        let Ok(Some(mut survey)) = self.survey(shared_file, state, node, &latest).await else {
+            return None;
+        };
         let (_, own_report) = survey.sharers.iter_mut().find(|(name, _)| name == node)?;
         own_report.as_mut()?.expect_start(target);
         let decision = self.decide_shared(&survey);
@@ -90,7 +88,7 @@ impl Executor {
             // the error if that attempt fails too.
             state.preparation = Some(Preparation {
                 digest: target.digest,
-                file: prepared.unwrap_or_default(),
+                file: prepared.ok().flatten(),
             });
         }
         Some(decision)
@@ -117,12 +115,13 @@ impl Executor {
             }
             // Forget an earlier failure, because the pass would otherwise wait for its retry delay.
             state.failure = None;
-            let concerns_file = state.own.expect_start(&target);
-            if !concerns_file {
+            let needs_replacement = state.own.expect_start(&target);
+            if !needs_replacement {
                 return Ok(false);
             }
             self.run_pass(shared_file, state).await
         };
+        // A pass returns whether another pass is worthwhile, which a start does not wait for.
         let result = timeout(REPLACE_WAIT, Box::pin(replace)).await;
         if !matches!(result, Ok(Ok(_))) {
             tracing::warn!(

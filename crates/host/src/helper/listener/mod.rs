@@ -118,7 +118,7 @@ struct Listener {
     /// Limits how many requests of shut-out clients may wait in this process.
     waiting_slots: Semaphore,
     /// Waiting clients' writes take this lock in turn, and so reach the database in order of arrival. The
-    /// value is the last time at which a write that held the lock had to wait.
+    /// value is when the first write in line last found the database unavailable.
     turn: Mutex<Instant>,
     state: Mutex<State>,
     /// The connections that the listener has accepted. The process exits only after they have closed.
@@ -155,6 +155,7 @@ async fn listen(
     if settings.refuses_clients && settings.database.is_ipv6() {
         rules::add_ipv6_source().await?;
     }
+    // If clients will be shut out, tell the daemon to connect from the address that the rules exempt.
     control.set_marker(settings.refuses_clients.then_some(settings.database))?;
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
     let cannot_listen = "cannot open a transparent socket";
@@ -173,6 +174,7 @@ async fn listen(
         admitted_packets: 0,
     };
     state.rules.set(Mode::Standby).await?;
+    // Tell the daemon that the rules are in place.
     control.announce()?;
     enter_first_mode(&mut state, &lease).await?;
 
@@ -191,6 +193,7 @@ async fn listen(
     listener.forwarded_writes.close();
     let accept = |socket| peers::accept(socket, listener.clone());
     let mut tasks: JoinSet<()> = sockets.into_iter().map(accept).collect();
+    // The lease expires unless the daemon renews it, which is how the listener notices a dead daemon.
     let timekeeper = listener.clone();
     let has_peers = !listener.settings.peers.is_empty();
     tasks.spawn(async move { timekeeper.lease.keep_time(has_peers).await });
@@ -201,6 +204,7 @@ async fn listen(
         _ = nft.wait() => bail!("nft exited, which removed its rules"),
     }
     let _ = nft.kill().await;
+    // The remaining connections must not pass a later listener's fence, so give up the exemptions.
     listener.upstream.retire();
     Ok(control.set_marker(None)?)
 }

@@ -56,9 +56,9 @@ fn range_to_allow(database: &SocketAddr) -> String {
 }
 
 impl Listener {
-    /// Tests the fence source every second. If the host's own firewall blocks that address, the main loop
-    /// lets clients in. The daemon could not reach the database to verify it, so keeping the fence would
-    /// shut clients out indefinitely.
+    /// Tests the fence source every second. If it is blocked, `check_source` stops using it, and the main
+    /// loop then lets clients in. The daemon could not reach the database to verify it, so keeping the fence
+    /// would shut clients out indefinitely.
     pub(super) async fn watch_source(&self) -> anyhow::Result<()> {
         loop {
             // After a failed restart, the fence may be keeping clients from damaged data. Skip the test
@@ -84,6 +84,7 @@ impl Listener {
         let has_changed = works != self.upstream.uses_fence_source();
         // If the default source address is blocked too, changing to it would not help.
         if has_changed && (works || self.upstream.accepts_default_source().await) {
+            // The marker file tells the daemon to use the fence source. `upstream` is this process's client.
             self.control.set_marker(works.then_some(database))?;
             self.upstream.set_uses_fence_source(works);
         }

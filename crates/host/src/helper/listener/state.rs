@@ -1,9 +1,11 @@
 //! The listener's mutable state, and the change from one `Mode` to another.
 //!
-//! The mode selects the firewall rules (`table`), which can *divert* the peers' connections to the listener
-//! and shut clients out. Entering a mode also opens or closes the queue of stored writes, and updates the
-//! flag files from which the daemon learns the listener's state. The daemon may read those files at any
-//! moment, so the order of these steps matters.
+//! The mode selects the firewall rules, which can *divert* the peers' connections to the listener and shut
+//! clients out. A restart goes from `Standby` (normal service) through `Closing` (no new clients) to `Fenced`
+//! (no clients), and back after the replay. `Diverting` diverts the peers, but lets clients in.
+//!
+//! Entering a mode also opens or closes the queue of stored writes, and updates the flag files from which
+//! the daemon learns the listener's state. The daemon may read those at any moment, so the order matters.
 
 use aegis_updates_node::data::fence::Mode;
 use anyhow::Result;
@@ -28,9 +30,8 @@ pub(crate) struct State {
     pub is_overtaking: bool,
     /// How many fences this listener has started. The count is part of each fence's ID.
     pub fences_raised: u64,
-    /// During a fence, the rules can make an exception for the stop command (`ExecStop=`) of the database's
-    /// systemd unit. This is the number of packets that the command had sent when the last exception ended.
-    /// An increase means that the command may have written to the database.
+    /// The total number of packets that the database's `ExecStop=` command has sent through a fence, when
+    /// last read. If the next reading is higher, that command may have written to the database.
     pub admitted_packets: u64,
 }
 
@@ -42,9 +43,9 @@ impl State {
     /// Enters `mode`. A change to `Standby` is skipped if the daemon has held the listener again since
     /// the caller chose that mode.
     pub(crate) async fn enter(&mut self, mode: Mode, lease: &Lease) -> Result<()> {
-        // During a fence, a file with the fence's ID tells the daemon that no client has written since the
-        // fence began. `lower_fence` removes that file. It runs before the rules change, so that the file
-        // never exists while clients can write.
+        // A file with the fence's ID tells the daemon that no client has written since the fence began.
+        // `lower_fence` removes it whenever clients are let in or newly shut out. That precedes the change of
+        // the rules, so that the file never exists while clients can write.
         if self.rules.mode().shuts_clients_out() != mode.shuts_clients_out() {
             self.control.lower_fence()?;
         }
@@ -72,6 +73,7 @@ impl State {
                 Ok(self.control.set(Flag::OPEN, true)?)
             }
             // The queue is opened before the rules change, so that the first diverted write can be stored.
+            // `Aside` suspends all rules for one attempt to start the database, and keeps the queue.
             Mode::Aside | Mode::Diverting | Mode::Closing | Mode::Fenced => {
                 self.control.set(Flag::OPEN, false)?;
                 if self.queue.is_none() {

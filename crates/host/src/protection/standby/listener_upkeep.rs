@@ -63,13 +63,14 @@ impl RecordGuard<'_> {
         &mut self,
         plan: Option<ActivePlan>,
     ) -> Result<(), DataError> {
+        // `coverage` holds the listener's settings, and exists only during a watch.
         let Some(coverage) = self.coverage.clone() else {
             return Ok(());
         };
         let control = self.site.control();
         let is_wanted = match plan {
             Some(plan) => Some(plan.needs_listener(self.restarted_by)),
-            // A drain has just ended with the database still down.
+            // A drain has just ended with the database still down, so keep storing writes until it starts.
             None if self.awaits_start() => Some(true),
             None => None,
         };
@@ -103,12 +104,13 @@ impl RecordGuard<'_> {
         control.is_finished() && !is_held()
     }
 
-    /// Ends the watch, unless the review of an outage, a data check or a planned restart is in progress.
+    /// Ends the watch, unless the daemon is still finding out whether an outage lost writes (a *review*), a
+    /// data check has locked the state, or a planned restart is in progress (`restart_coverage`).
     async fn end_watch_unless_busy(&mut self) -> Result<(), DataError> {
         if self.is_review_open() {
             return Ok(());
         }
-        // Other callers lock the state before the record, so waiting for it here could deadlock.
+        // `self` locks the watch's record. Other callers lock the state first, so waiting here could deadlock.
         if let Some(state) = self.standby.state_file.try_lock().await?
             && state.restart_coverage.is_none()
         {

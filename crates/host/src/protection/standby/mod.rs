@@ -7,7 +7,7 @@
 //!
 //! A *watch* lasts about as long as a plan. About once a second it takes a *sample*, which checks whether
 //! the database or the listener receives the peers' writes. A time in which neither did is an *outage*, and
-//! is reported as a possible loss.
+//! is reported as a possible loss, unless a *review* of the peers' data shows that no peer wrote meanwhile.
 //!
 //! This file has that periodic pass, and decides which sample is the last. The rest is in these modules:
 //!
@@ -87,6 +87,7 @@ impl Standby {
     /// once a second.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn watch_replication(&self) -> Result<Vec<LostData>, DataError> {
+        // Begin a watch if a plan is active and has none yet.
         let plan = self.site.link.active_plan();
         if let Some(plan) = plan
             && let Err(why) = self.join_plan(plan.id).await
@@ -101,6 +102,8 @@ impl Standby {
         let has_plan_ended = is_cluster_known && plan.is_none();
         record.observe_until_over(has_plan_ended).await;
 
+        // Try to rule out a possible loss before it is reported. If the peers run on this host and went down
+        // in the same reboot (a *shared reboot*), they cannot have written.
         Box::pin(record.review_shared_reboot()).await;
         let reviewed = Box::pin(record.advance_review()).await;
         let is_under_review = record.is_review_open() || record.awaits_shared_reboot();
@@ -122,6 +125,7 @@ impl Standby {
     pub(crate) async fn plan_end(&self) {
         let mut changes = self.site.link.changes();
         while self.site.link.active_plan().is_some() {
+            // If the replica has shut down, the plan's end can never be seen.
             if changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

@@ -118,6 +118,9 @@ async fn recent_clients(settings: &ListenerSettings) -> BTreeSet<SocketAddr> {
 /// Measures the sources of the peers with these `host:port` names, and returns `sources` with the results
 /// added. Results from an earlier plan are dropped. `settings.peers` has the addresses that the peers
 /// listen on.
+///
+/// It first asks the daemons of the other cluster members. `names` can also include a peer that is no
+/// member, so it then infers what it can for every name.
 pub(super) async fn measure(
     site: &Site,
     mut sources: Sources,
@@ -186,12 +189,14 @@ impl Sources {
     /// unreachable. That works if the peer runs on this host, or if `peer` has been seen as a source.
     fn infer(&mut self, peer: IpAddr, database: SocketAddr, clients: &BTreeSet<SocketAddr>) {
         if is_local_address(peer) {
+            // A peer on this host has this host's routes, but may name the database by either address.
             let database_at_peer_address = SocketAddr::new(peer, database.port());
             self.addresses.extend(route_source(database));
             self.addresses
                 .extend(route_source(database_at_peer_address));
             self.measured.insert(peer);
         } else if self.addresses.contains(&peer) || clients.iter().any(|it| it.ip() == peer) {
+            // The source is the listening address, which the listener already knows.
             self.measured.insert(peer);
         }
     }

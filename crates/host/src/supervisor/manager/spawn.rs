@@ -88,7 +88,10 @@ impl BuiltinManager {
         .await
     }
 
-    /// Runs the next of `commands`, with its output in `supervisor.log`. Does not wait for a response.
+    /// Starts a supervisor, with its output in `supervisor.log`. Does not wait for a response.
+    ///
+    /// `commands` holds alternative command lines. Each call takes the next, so that a broken one cannot
+    /// block the others.
     async fn spawn_supervisor(&self) -> Result<(), files::Error> {
         let data_dir = &self.settings.data_dir;
         let path = data_dir.join("supervisor.log");
@@ -100,7 +103,7 @@ impl BuiltinManager {
         let (stdout, stderr) = run_blocking(open).await?;
         let spawn_count = self.spawn_count.fetch_add(1, Ordering::Relaxed);
         let command = self.commands.get(spawn_count % self.commands.len().max(1));
-        let [program, arguments @ ..] = command.map_or(&[][..], Vec::as_slice) else {
+        let Some([program, arguments @ ..]) = command.map(Vec::as_slice) else {
             let no_command = io::Error::other("no command is configured");
             return Err(io_context("start a supervisor in", data_dir)(no_command));
         };

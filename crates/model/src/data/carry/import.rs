@@ -3,6 +3,10 @@
 //! The usual order is `begin_import`, then `complete_import`. If the import has to wait, for example for a
 //! sealed vault, `postpone_import` comes first.
 //!
+//! Besides the export's `Contents`, a `Carry` has a `Debt` (what is still to do, here the import) and a
+//! holder. `enter(debt, holder)` sets both, and `follow` makes the running process the holder. A
+//! `MemoryState` identifies that process, and shows whether it has stored secrets (`is_in_use`).
+//!
 //! Clients may store secrets in the new process before it gets the import. The export is then *partial*:
 //! the process has secrets that the export lacks, and its exit could lose them.
 
@@ -69,6 +73,7 @@ impl Carry {
         contents.is_export_partial = imported.follows_client_writes;
         contents.is_from_stop = false;
         contents.import_target = None;
+        // Clear the debt. The holder stays, so that `follow` can keep what is known about the same process.
         let holder = holder.take();
         self.enter(None, holder);
         self.follow(memory, fence);

@@ -65,27 +65,24 @@ fn rule_out_expiry(
 
 /// Returns the counts that a binary must reach when it reads again, for its lower counts to be no loss.
 ///
-/// `second` is that binary's original reading, and `first` is the reading that it fell short of.
-/// `first_again` is a repeat of `first`. In `rule_out_expiry`, they are `target`, `writer` and
-/// `writer_again`.
-///
-/// The result is `first_again`, reduced to the items that were smaller in `second` than in `first`. It
-/// omits an item whose oldest record is gone in `first_again`. Such an item is expiring, which explains a
-/// lower count even if that count repeats.
+/// `lower` is that binary's original reading, which fell short of the other binary's `reference`. The result
+/// is `reference_again`, reduced to the items that fell short. It omits an item whose oldest record has
+/// gone since `reference`. Such an item is expiring, which explains a lower count even if that repeats.
 pub(super) fn shrunk_without_expiry(
-    first: &Reading,
-    second: &Reading,
-    first_again: &Reading,
+    reference: &Reading,
+    lower: &Reading,
+    reference_again: &Reading,
 ) -> Reading {
-    let mut expected = first_again.clone();
+    let mut expected = reference_again.clone();
     expected.retain(|model, item, _| {
-        let has_shrunk = match (first.count(model, item), second.count(model, item)) {
+        let has_shrunk = match (reference.count(model, item), lower.count(model, item)) {
             (Some(before), Some(after)) => after < before,
             (Some(_), None) => true,
             (None, _) => false,
         };
-        let oldest_timestamp = |it: &Reading| it.oldest.get(model)?.get(item).copied();
-        let is_expiring = match (oldest_timestamp(first), oldest_timestamp(first_again)) {
+        // The timestamp of the item's oldest record.
+        let oldest = |it: &Reading| it.oldest.get(model)?.get(item).copied();
+        let is_expiring = match (oldest(reference), oldest(reference_again)) {
             (Some(then), Some(now)) => now > then,
             // Only the repeat has the time of the oldest record. Nothing shows that it is the same
             // record as before, so assume expiry.

@@ -1,6 +1,9 @@
 //! Carries out the data checks that run between planned restarts, which notice data that a crash or a
 //! restart by hand has lost. `decision::follow_up` chooses them.
 //!
+//! The host *follows* a run by keeping a recent reading of it. If the run exits, the next run is compared
+//! with that reading.
+//!
 //! A check's *findings*, its messages for the operator, wait in the *outbox*, which is part of `Records`.
 //! The caller moves them to the host's ledger, from which they are reported to the cluster.
 
@@ -28,7 +31,7 @@ pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), Da
         FollowUp::InspectFiles => step.inspect_exit().await.map(drop),
         // Compare the new run's record counts with the last ones of the previous run.
         FollowUp::CompareRun { is_plan_open } => step.compare_run(is_plan_open).await,
-        // Delete a copy of the data that was kept only for a plan which has ended.
+        // Delete a copy that was kept only for the ended plan, and stop following unless `keeps_following`.
         FollowUp::EndPlan { keeps_following } => step.end_plan(keeps_following).await,
         // Start to follow a run that no plan has verified.
         FollowUp::BeginFollowing => step.begin_following().await,
@@ -45,9 +48,8 @@ pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), Da
             CarryStep::Wait | CarryStep::Watch => Ok(()),
             // Export again, so that the file has the current secrets.
             CarryStep::RenewExport => export_for_reboot(host).await.map(drop),
-            // `catch_up` handles all four. If the database is down, it records the exit. Otherwise it
-            // imports the file, if an import is due. It then deletes the file, unless an import is still
-            // due or `needs_export` is set.
+            // `catch_up` does whatever is outstanding: it records an exit, imports the file, or deletes it
+            // once it is imported. `needs_export` keeps the file on disk.
             CarryStep::Recover
             | CarryStep::Import
             | CarryStep::DropExport

@@ -30,11 +30,9 @@ impl<H: DataHost> Step<'_, H> {
     /// Whether the stop has saved records that the host did not know of when it decided which files the
     /// rollback to `binary` restores. If so, the caller must make that decision again.
     ///
-    /// This concerns the models in `Layout::in_other_files`. Only later database versions have them, so a
-    /// rollback may lose their records. The host normally finds those records by counting the running
-    /// database. If that count failed, the host could not see records that were not on disk yet. This
-    /// function then compares the files of those models with the copy from before the update that is being
-    /// rolled back, and takes any difference for such records.
+    /// For example, the new release has added a model (`Layout::in_other_files`), and has its first records
+    /// only in memory. If the count before the stop failed, the decision knew nothing of them. So any change
+    /// in that model's files since the copy from before the update counts as such records.
     pub(super) async fn has_unseen_records(&mut self, binary: Digest) -> Result<bool, DataError> {
         // `Planned` means that this restart has not started a binary yet, so the files are as the stop left
         // them.
@@ -42,17 +40,18 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(false);
         };
         let task = restart.task();
-        let models = self.host.layout().in_other_files;
+        let added_models = self.host.layout().in_other_files;
         let was_decided_without_count =
             restart.pending_for(binary).is_some() && restart.origin().reading.is_none();
-        if !task.is_rollback || !was_decided_without_count || models.is_empty() {
+        if !task.is_rollback || !was_decided_without_count || added_models.is_empty() {
             return Ok(false);
         }
         let copies = self.host.copies().await?;
-        match newest(&copies, CopyKind::BeforeUpdate, task.target) {
-            Some(copy) => Ok(!self.host.changed_models(copy).await?.is_disjoint(&models)),
-            None => Ok(false),
-        }
+        let Some(copy) = newest(&copies, CopyKind::BeforeUpdate, task.target) else {
+            return Ok(false);
+        };
+        let changed = self.host.changed_models(copy).await?;
+        Ok(!changed.is_disjoint(&added_models))
     }
 
     /// Checks that a rollback or a `--restore-copy` loses none of the other files that the stopped database
@@ -69,6 +68,7 @@ impl<H: DataHost> Step<'_, H> {
         if !goes_back || self.host.layout().storage != Storage::Directory {
             return Ok(start);
         }
+        // `answer` repeats the decision until the host has gathered every fact that it asks for.
         let facts = self.observe(task, process, Sampling::Once).await?;
         let (checked, _) = answer(self.host, facts, |it| decide_after_stop(it, &start)).await?;
         Ok(checked)
@@ -100,7 +100,7 @@ impl<H: DataHost> Check<'_, H> {
 
         // Some releases empty a file only when they stop. The live files cannot show that yet, but a trial
         // that starts and stops both binaries can. It is due if the copy has content in a top-level file or
-        // directory that no earlier trial has cleared for these two binaries.
+        // directory (an *entry*) that no earlier trial of these two binaries has checked (*cleared*).
         let cleared = self.records.file_history().cleared(binaries);
         let is_trial_due = !filled_entries(&before).is_subset(&cleared)
             && !restart.policy_for(self.binary).skip_rehearsal;

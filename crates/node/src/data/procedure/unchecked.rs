@@ -39,9 +39,7 @@ impl<H: DataHost> Step<'_, H> {
         }
         let now_ms = self.host.unix_ms();
         let task = restart.task();
-        // The safest case: a rollback has started the last binary whose data passed the checks, and the
-        // files are as that binary left them. The node may then serve as soon as the retries below have
-        // ended.
+        // The safest case: a rollback has started the last verified binary, on the files that it left itself.
         let is_back_on_own_files = task.is_rollback && restart.has_own_files(binary);
         // In any other case, wait until the node's update has been reported as failed and the host makes no
         // further attempt (`has_given_up`). If the restart ended earlier, the plan would take it for a
@@ -49,6 +47,7 @@ impl<H: DataHost> Step<'_, H> {
         if !is_back_on_own_files && !self.host.has_given_up() {
             return Ok(None);
         }
+        // How long the count must have been failing before the node serves without it.
         let retry_ms = if !is_back_on_own_files {
             RETRY_MS
         } else if why.is_interruption() {
@@ -58,13 +57,9 @@ impl<H: DataHost> Step<'_, H> {
             // The database has refused the count, and would refuse it again.
             0
         };
-        // A rollback to another binary or onto changed files may have lost records unnoticed. Mark the copy
-        // from before the restart (the origin's copy) to be retained, so that an operator can recover them.
-        let copy_to_keep = if task.is_rollback && !is_back_on_own_files {
-            restart.origin().copy.clone()
-        } else {
-            None
-        };
+        // A rollback to another binary or onto changed files may have lost records unnoticed.
+        let may_have_lost_records = task.is_rollback && !is_back_on_own_files;
+        let origin_copy = restart.origin().copy.clone();
         let failing_for_ms = self.records.record_unchecked(now_ms)?;
         if failing_for_ms < retry_ms {
             self.store().await?;
@@ -75,7 +70,8 @@ impl<H: DataHost> Step<'_, H> {
         if self.host.observe_process().await? != Process::Running(binary) {
             return Ok(None);
         }
-        if let Some((copy, _)) = copy_to_keep {
+        // Keep the copy from before the restart, so that an operator can recover such records.
+        if may_have_lost_records && let Some((copy, _fence)) = origin_copy {
             self.records.retain_replaced(&copy, now_ms);
         }
         self.records.add_finding(Finding::NotCompared(why.clone()));

@@ -7,7 +7,10 @@
 //! the database has stopped.
 //!
 //! An *entry* is a file or directory at the top of the data directory. It is *cleared* once a trial of this
-//! writer and target has checked it, so that later calls can skip the trial.
+//! writer and target has checked it, so that later calls can skip the trial. `collapsed(a, b)` lists the
+//! files that have content in listing `a`, and are emptied in `b`.
+//!
+//! An `ask_` call returns `Stop::Ask` until the host has gathered that fact and repeats the decision.
 
 mod listings;
 mod rollback;
@@ -83,6 +86,7 @@ fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Lo
     let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(None);
     };
+    // The loss that the check after the failed start has found, if that check ran.
     let known = missing.iter().find(|loss| loss.model == OTHER_FILES);
     let rolls_back = facts.task.is_rollback && facts.writer != facts.task.target;
     let copy = match facts.targets_copy(CopyKind::BeforeUpdate) {
@@ -105,10 +109,9 @@ fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Lo
 /// Returns the losses in known models that `--accept-loss other-files` would cause as a side effect, so
 /// that the operator sees them before passing that option.
 ///
-/// The option also covers the models in `Layout::in_other_files`, because a host that does not know those
-/// models treats their files as other files. With `--restore-copy`, and in a rollback with
-/// `--skip-rehearsal`, the host restores every model whose loss is accepted. That discards the changes to
-/// those models since the copy.
+/// The option also covers the models that later releases have added (`Layout::in_other_files`). With
+/// `--restore-copy`, and in a rollback with `--skip-rehearsal`, the host restores every model whose loss is
+/// accepted. An operator who agrees to lose a log file would then also lose those models' recent changes.
 fn models_restored_by_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
     let is_untried_rollback = facts.task.is_rollback && policy.skip_rehearsal;
@@ -118,7 +121,8 @@ fn models_restored_by_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         (None, Some(own)) if is_untried_rollback => own,
         (None, _) => return Ok(Vec::new()),
     };
-    let models = &possibly_changed(facts, copy)? & &facts.layout.in_other_files;
+    let mut models = possibly_changed(facts, copy)?;
+    models.retain(|model| facts.layout.in_other_files.contains(model));
     Ok(Loss::of_each(&models, &Amount::ChangesSince(copy.clone())))
 }
 
