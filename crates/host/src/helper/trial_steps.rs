@@ -34,7 +34,7 @@ use crate::supervisor::log;
 
 /// How many lines of a failed binary's output are reported.
 const LOG_LINES: usize = 7;
-/// How many steps, from the first, hash the models in `TrialJob::digests`.
+/// Only the first two steps hash the models in `TrialJob::digests`, because the hashes compare two binaries.
 const HASHED_STEPS: usize = 2;
 
 /// What a binary has read, or why the binary has failed.
@@ -98,6 +98,7 @@ async fn run_steps(
         group: 0,
         groups: Vec::new(),
     };
+    // `None` in a user namespace, whose root user already is the database's user.
     let owner = switchable(trial.location.owner.as_ref());
     // Locate aegis-updates' own files, which `data` must leave out, and open the releases. Do both before
     // `isolate`, because they may be in the data directory, which the scratch copy will hide.
@@ -263,6 +264,7 @@ impl Runner<'_> {
         }
         times.digests = running.started.elapsed() - times.start - times.count;
         if let Some(job) = &self.trial.conversion {
+            // The scratch copy is both the binary's data directory and the export's destination.
             let exported = conversion::export(job, self.adapter, data, data).await?;
             reading.contents = exported.contents;
         }

@@ -158,6 +158,7 @@ fn retry_or_fail(
         return failure::fail_with_effect_error(context, Step::Verifying, class, failure);
     }
     let deadlines = &work.intent.deadlines;
+    // A `Replay` also gets `backup`, the deadline that the plan allows for slow work on the data.
     let limit_ms = if is_comparison {
         deadlines.verify.0
     } else {
@@ -270,11 +271,13 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         | Goal::Rollback { target, .. } => target,
         Goal::Drain | Goal::Revert => return None,
     };
+    // Staging without a URL uses a binary that the host already has: for a rollback, or a plain restart.
     let is_download = matches!(intent.goal, Goal::Stage { url: Some(_), .. });
     let is_rollback = work.is_rollback() || work.stages_rollback();
     let applied = context.memory.applied.as_ref();
     let is_irreversible = match intent.goal {
         Goal::Update { irreversible, .. } => irreversible,
+        // An intent to stage lacks this flag, so read it from the plan in the cluster state (`applied`).
         _ => is_download && applied.is_some_and(|it| it.is_plan_irreversible),
     };
     let rollback_target = match &intent.goal {
@@ -283,13 +286,13 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         } => Some(rollback_target.digest),
         _ => None,
     };
-    let is_older = current_version(context).is_some_and(|it| is_below(&target.version, it));
+    let is_target_older = current_version(context).is_some_and(|it| is_below(&target.version, it));
     Some(DataTask {
         generation: intent.generation,
         target: target.digest,
         version: is_download.then(|| target.version.clone()),
         is_rollback,
-        is_downgrade: is_older && !is_rollback,
+        is_downgrade: is_target_older && !is_rollback,
         is_irreversible,
         rollback_target,
         policy,

@@ -131,15 +131,17 @@ fn commit_swap(
     let probe = context.memory.probe.as_ref();
     let running = probe.and_then(|probe| probe.database.digest);
     let installed = probe.and_then(|probe| probe.database.installed);
+    // A repeated attempt keeps the binary that the first one recorded.
     let previous_digest = work.restart.previous_binary.or(running).or(installed);
     context.update_work(|work| {
         work.past_commit_point = true;
         work.restart.previous_binary = previous_digest;
     });
+    // In a rollback to a database backup, the target must not start before that backup is restored.
     if work.intent.backup_to_restore.is_some() {
         context.ledger.binaries.awaiting_restore = Some(target_digest);
     }
-    // The binary is already in place, so there is nothing to rename.
+    // A plan that restarts the installed binary has prepared no file, so there is nothing to rename.
     if installed == Some(target_digest) && context.ledger.binaries.prepared != Some(target_digest) {
         return context.next_part();
     }

@@ -115,12 +115,12 @@ impl Executor {
         let mut own = self.next_report(&state.own, node, file, latest);
 
         let (path, digests) = (shared_file.path.clone(), self.digests.clone());
-        let (neighbors, node) = (shared_file.neighbors.clone(), node.clone());
+        let (list_neighbors, node) = (shared_file.neighbors.clone(), node.clone());
         let stored = state.stored_history.clone();
         let exchange_reports = move || {
-            let mut members = neighbors();
-            let is_run_by_other = is_used_by_non_member(&path, file, &members, &digests);
-            members.retain(|it| it.is_member);
+            let neighbors = list_neighbors();
+            let is_run_by_other = is_used_by_non_member(&path, file, &neighbors, &digests);
+            let members = Vec::from_iter(neighbors.into_iter().filter(|it| it.is_member));
             for member in members.iter().filter(|it| it.name == node) {
                 member.publish(own.clone())?;
             }
@@ -155,10 +155,9 @@ impl Executor {
         own.updating_to = latest.updating_to();
         own.is_in_plan = self.link.active_plan().is_some_and(|plan| !plan.is_drain);
         own.access = self.process.shared_access().unwrap_or(own.access);
-        // `follow` records the shared file's content only if a report names that binary. The file may still
-        // hold this node's previous settled binary, which `settle` is about to overwrite in the history. So
-        // call `follow` first, or the content would later look like a binary that an operator had put
-        // there.
+        // `follow` records the shared file's content in the history, but only if a report names that binary.
+        // It must precede `settle`. For example, the file holds 0.2.6 and this node settles on 0.3.0. No
+        // report may name 0.2.6 after that, and it would look like a binary that an operator had put there.
         let is_run_by_other = false;
         own.history.follow(
             file,

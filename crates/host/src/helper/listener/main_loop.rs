@@ -2,7 +2,7 @@
 //!
 //! 1. If the hold is released and the database is up, end the fence and replay the stored writes.
 //! 2. Let the pure function `next_mode` choose the mode, which is the set of firewall rules, and enter it.
-//! 3. During a hold, advance the `FenceRaiser`.
+//! 3. During a hold, advance the `FenceRaiser`, which ends the clients' connections and records the fence.
 
 use aegis_updates_node::data::fence::{Facts, Mode, Order, next_mode};
 use anyhow::Result;
@@ -36,10 +36,11 @@ impl Listener {
         };
         loop {
             let mode = self.state.lock().await.rules.mode();
+            // In `Standby`, the replay is over: peers and clients reach the database again.
             let may_replay = mode != Mode::Standby && self.lease.is_released();
             let is_database_up = may_replay && main.try_replay().await?;
-            // A closed port is no stall. Clients could not connect anyway, and keeping the fence proves that
-            // none has written, so a rollback can still restore the copy without a loss.
+            // The replay counts as stalled only while the database's port is open. With a closed port, ending
+            // the fence would help no client, and would keep a rollback from restoring the copy without a loss.
             if !may_replay || accepting_socket(self.settings.database).await.is_none() {
                 main.progressed_at = Instant::now();
             }
@@ -106,6 +107,7 @@ impl MainLoop<'_> {
             // must be stored again.
             state.is_overtaking = false;
         }
+        // `Leave` means that the daemon no longer needs this listener, or has died.
         if self.raiser.is_some() || order != Order::Leave {
             self.wanted_at = Instant::now();
         }

@@ -21,11 +21,12 @@ impl Secrets {
     pub(in crate::protection) async fn import(
         &self,
         state: &StateGuard<'_>,
-        mut parts: Export,
+        parts: Export,
     ) -> Result<Export, DataError> {
         tracing::info!("importing what a restart forgot");
         let aegis = self.site.adapter.as_aegis()?;
         let carried = Carried::read(&self.site.helper).await?;
+        let mut imported = Export::default();
         let mut deferred_error = None;
         if parts.secrets > 0 {
             let result = self.import_secrets(aegis, state, &carried).await;
@@ -33,7 +34,7 @@ impl Secrets {
             // the next node.
             self.record_import_result(&result);
             match result {
-                Ok(()) => parts.secrets = carried.secrets.0.len() as u64,
+                Ok(()) => imported.secrets = carried.secrets.0.len() as u64,
                 // After a planned restart, the node may serve clients before its vault is unsealed, so it
                 // needs the shield's settings now.
                 Err(why) if why == DataError::sealed() && state.records.restart().is_some() => {
@@ -42,13 +43,12 @@ impl Secrets {
                 Err(why) => return Err(why),
             }
         }
-        parts.has_settings &= !carried.shield.is_default();
-        if parts.has_settings {
-            parts.has_settings = import_shield(aegis, carried.shield).await?;
+        if parts.has_settings && !carried.shield.is_default() {
+            imported.has_settings = import_shield(aegis, carried.shield).await?;
         }
         match deferred_error {
             Some(why) => Err(why),
-            None => Ok(parts),
+            None => Ok(imported),
         }
     }
 

@@ -48,19 +48,15 @@ impl Session<'_> {
             .filter(|it| self.uses_current_data_dir(it))
             .unwrap_or(latest);
 
+        // The built-in supervisor gives the old binary its own settings back.
+        let is_supervised_rollback = task.is_rollback && configured.is_some();
         // After the restart, a trial counts the copy from before it. If the restart changed only the
         // settings, the target also wrote that copy, and must read it without the edit.
-        let counts_earlier_copy = self.is_comparison && *files != Files::Live;
-        let launch = if binary != task.target {
+        let counts_earlier_copy = !task.is_rollback && self.is_comparison && *files != Files::Live;
+        let launch = if binary != task.target || is_supervised_rollback || counts_earlier_copy {
             own.clone()
         } else if task.is_rollback {
-            match configured {
-                // The built-in supervisor gives the old binary its own settings back.
-                Some(_) => own.clone(),
-                None => self.rollback_launch(task, own, latest).await,
-            }
-        } else if counts_earlier_copy {
-            own.clone()
+            self.rollback_launch(task, own, latest).await
         } else if let Some(staged) = &self.state.settings {
             staged.next.launch.clone()
         } else {

@@ -47,12 +47,14 @@ impl Standby {
             return Ok(None);
         }
         state.replicates = replicates(site, state.replicates).await;
+        // From here on the plan detects missed writes, so the check between plans must not report them too.
         state.records.leave_outages_to_plan();
         state.persist().await?;
 
         let mut settings = local_settings(&site.address, state.last_launch()).await?;
         let members = site.link.peers().into_iter().map(|peer| peer.address);
         let mut names = BTreeSet::from_iter(members.chain(replication_targets(state)));
+        // A node that accepts no replicated writes has no peers to tell from clients.
         names.retain(|name| state.replicates && !name.is_empty());
         settings.peers = peer_addresses(&names).await?;
         let has_peers = !settings.peers.is_empty();
@@ -67,6 +69,7 @@ impl Standby {
             settings.peers.extend(self.peer_sources());
         }
         settings.clients_wait = site.clients_wait;
+        // The listener refuses these load balancers at once, because a wait would delay their health checks.
         settings.balancers = site.readiness.agent_check_clients();
         let is_listener_useful = settings.refuses_clients || has_peers;
         Ok(is_listener_useful.then_some(settings))

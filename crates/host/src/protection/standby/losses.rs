@@ -124,8 +124,11 @@ impl RecordGuard<'_> {
         })
     }
 
-    /// Notes an outage, whose times may be unknown. Lets `review` and `reboots` withdraw its loss only if
-    /// they would not remove an earlier event's loss with it.
+    /// Notes an outage, whose times may be unknown. If its loss is new, lets `review` and `reboots` try to
+    /// withdraw it.
+    ///
+    /// All losses of an unknown number of writes share one entry, `possible_loss()`. If an earlier hang has
+    /// added that entry, a harmless outage must not remove it.
     async fn note_outage(&mut self, times: Option<Outage>) {
         let had_any_loss = !self.unreported.is_empty();
         let had_possible_loss = self.has_possible_loss();
@@ -133,6 +136,7 @@ impl RecordGuard<'_> {
         if !had_possible_loss && self.has_possible_loss() {
             self.open_review();
         }
+        // `reboots` acts only if `outage` is set, which requires that the outage is the only loss.
         if !had_any_loss && !self.unreported.is_empty() {
             self.outage = self.plan.zip(times);
         }

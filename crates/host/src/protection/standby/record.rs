@@ -1,4 +1,4 @@
-//! Loads, locks and saves `standby.json`, the record of a watch.
+//! Loads, locks and saves `standby.json`, in which the host records whether its node has missed writes.
 //!
 //! A *watch* lasts about as long as a plan. It takes regular *samples* of whether the database or the
 //! listener receives the peers' writes. A time in which neither did is an *outage*. It is reported as a
@@ -17,7 +17,7 @@ use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_node::data::missed_writes::SqlDigests;
 use aegis_updates_node::data::outage::Outage;
-use aegis_updates_node::data::replication::{ActivePlan, Note, Report, Watch};
+use aegis_updates_node::data::replication::{ActivePlan, Report, Watch, possible_loss};
 use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -67,9 +67,8 @@ pub(crate) struct Record {
     /// A sample was taken after `plan` had ended, so no later outage is attributed to that plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_last_sample: bool,
-    /// The first outage behind the possible loss in `unreported`, and the plan during which it occurred. If
-    /// that outage proves harmless, the loss is withdrawn. This field is therefore cleared if the loss
-    /// gains a cause other than an outage.
+    /// The outage that caused the loss in `unreported`, and its plan. It lets `reboots` withdraw that loss
+    /// if every peer was down too, so it is cleared as soon as the loss gains another cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
     /// The digests of the peers' SQL data, from a time when this node had all of the peers' writes.
@@ -135,12 +134,11 @@ pub(crate) struct Cache {
     /// An outage that a reboot causes is harmless if every peer was down too, because no peer could then
     /// send a write. This flag rules that case out: a peer may have served while this database was down.
     pub(super) was_peer_alone: bool,
-    /// After a replay, the listener leaves a report of the writes that were lost. The daemon adds that
-    /// report to the record, and then clears it. This field is the report as it was last added. If clearing
-    /// fails, the next attempt adds only what is new, so that no loss is counted twice.
+    /// The listener's report of a replay, as `collect_report` last added it to the record. If the report's
+    /// file cannot be cleared, the next attempt adds only what is new.
     ///
-    /// The field is not saved, because a stale value after a crash would hide the losses in the next
-    /// report. A daemon that is killed before it clears a report therefore counts that report again.
+    /// It is not saved: after a crash, a stale value would hide new losses, which is worse than counting
+    /// one report twice.
     pub(super) collected: Report,
     /// The timers of the review.
     pub(super) waits: Waits,
@@ -191,10 +189,10 @@ impl Standby {
         let mut record = read.ok().flatten().unwrap_or_default();
         let stored = Some(serde_json::json!(record));
         if may_hide_loss {
-            record.unreported.extend(Note::Interrupted.loss(false));
+            record.unreported.push(possible_loss());
         }
-        // The daemon renews the listener's lease with each sample, so the lease shows when the previous
-        // daemon process took its last one.
+        // With each sample, the daemon renews a lease that tells the listener that it is alive. The last
+        // renewal is therefore the time of the previous daemon process's last sample.
         let mut sample_unix_ms = self.site.control().last_renewal_unix_ms();
         if let Some(coverage) = state.restart_coverage {
             // A plan is restarting the database, so a watch is in progress and a listener has run, even

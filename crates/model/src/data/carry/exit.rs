@@ -17,7 +17,8 @@ use crate::data::error::WrongState;
 use crate::data::fence::{Fence, is_unbroken};
 
 impl Carry {
-    /// If the holder has exited, removes it and records the import or the inquiry that is now due.
+    /// If the holder has exited, removes it and records the `Debt`: the import or the inquiry that is now due.
+    /// `memory` holds the process that runs now, if any, and the write time. `fence` is the current fence.
     pub fn note_exit(&mut self, memory: MemoryState, fence: Option<&Fence>) {
         let Some(holder) = self.holder() else {
             return;
@@ -31,8 +32,8 @@ impl Carry {
             may_have_had_secrets(holder, memory)
         };
         if may_have_had_more {
-            // After a complete export, only the changes since then can be missing, unless the open inquiry
-            // about an earlier holder concerns more than that.
+            // After a complete export, only the changes since then can be missing. But an inquiry may still
+            // be open about an earlier holder that had no complete export, and then that wider doubt stays.
             let has_wider_doubt = self.is_in_doubt() && !self.contents().doubts_only_recent_changes;
             self.contents_mut().doubts_only_recent_changes =
                 self.has_complete_export() && !has_wider_doubt;
@@ -49,7 +50,8 @@ impl Carry {
         memory: MemoryState,
         fence: Option<&Fence>,
     ) -> bool {
-        // An export that was made while systemd stopped the holder has other evidence than the write time.
+        // An export during a stop by systemd (`at_stop`), as at a reboot, notes whether clients were still
+        // changing secrets. Rely on that note if the write time shows nothing.
         if let Some(activity) = holder.at_stop
             && !is_write_time_usable(holder, memory)
         {
@@ -125,7 +127,8 @@ impl Carry {
 /// as without a data directory, or if the next process has already written them.
 fn is_write_time_usable(holder: &Holder, memory: MemoryState) -> bool {
     let has_files = holder.written_unix_ms.is_some() || memory.written_unix_ms.is_some();
-    has_files && !memory.is_in_use()
+    let has_next_written = memory.is_in_use();
+    has_files && !has_next_written
 }
 
 /// Whether an exited holder, of which no secret was exported, may have had any.

@@ -31,12 +31,16 @@ type Counted = (Reading, Option<Fence>);
 impl<H: DataHost> Check<'_, H> {
     /// Returns the verdict, and the restarted database's reading if it could be counted. An error leaves
     /// the data unverified, and the caller tries again.
+    ///
+    /// A binary without an API for counting (`NotCountable`) is treated as holding no records if the origin
+    /// can be counted, because a release that has lost that API must not turn the checks off.
     pub(crate) async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), DataError> {
         // A rollback that restores a `--back-up-data` copy discards the later writes on purpose, so there
         // is nothing to compare.
         if self.restart.restores_backup() {
             return Ok((Verdict::default(), None));
         }
+        // The count from before the stop. If there is none, `read_origin` counts the origin's copy instead.
         let mut before = self.restart.origin().reading.clone();
         let counted = self.host.count(Sampling::Once).await;
         let is_live_count = counted.is_ok();
@@ -46,10 +50,7 @@ impl<H: DataHost> Check<'_, H> {
                 Some(reading) => reading,
                 None => return Ok((not_compared(why), None)),
             },
-            // This binary has no API for counting, and no count was taken before the restart either. That
-            // need not mean that the previous binary lacked the API: it may have been down or slow. After
-            // an update, find out by counting the origin's copy in a trial. If that works, the new
-            // release has lost the API, and is treated as holding no records.
+            // The previous binary may have had the API, and only been down or slow before the stop.
             Err(why @ DataError::NotCountable) if before.is_none() => {
                 if self.restart.is_update(self.binary) {
                     before = self.read_origin().await?;
@@ -59,8 +60,6 @@ impl<H: DataHost> Check<'_, H> {
                 }
                 Reading::default()
             }
-            // The database was counted before the restart, but this binary has no API for counting. It is
-            // treated as holding no records.
             Err(DataError::NotCountable) => Reading::default(),
             Err(why) => return Err(why),
         };

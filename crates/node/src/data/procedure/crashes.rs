@@ -9,16 +9,9 @@
 //!
 //! The host also follows a run that a plan has started, both during the rest of that plan and afterwards.
 //! Nothing here restores a file, because clients may have written since the last copy was made.
-//! `self.records` is the stored state of the data checks.
 //!
-//! | Term | Meaning |
-//! |---|---|
-//! | Run | One lifetime of the database's process |
-//! | Model | A kind of data, such as `sql` |
-//! | Reading | The record counts of a run, by model |
-//! | Torn file | A file that an interrupted save has left incomplete |
-//! | The watch's copy | The copy of the data directory from the last planned restart. An operator can restore lost records from it |
-//! | Finding | A note or a loss that the host reports to the operator |
+//! A file is *torn* if an interrupted save has left it incomplete. The *watch's copy* is the copy from the
+//! last planned restart, from which an operator can restore lost records.
 
 use std::collections::BTreeSet;
 
@@ -86,9 +79,12 @@ impl<H: DataHost> Step<'_, H> {
         let watch = self.records.crash_watch();
         let is_due = watch.is_some_and(CrashWatch::is_comparison_due);
         let has_plan_ended = watch.is_some_and(CrashWatch::has_plan_ended);
-        let Some((run, binary)) = successor.filter(|_| is_due) else {
+        let Some((run, binary)) = successor else {
             return Ok(());
         };
+        if !is_due {
+            return Ok(());
+        }
         // After the plan has ended, a crash is judged more strictly than an operator's stop. Wait until the
         // host knows which of the two it was.
         if has_plan_ended && self.host.has_crashed().is_none() {
@@ -288,29 +284,20 @@ impl<H: DataHost> Step<'_, H> {
         actual: Option<&Reading>,
         findings: &mut Vec<Finding>,
     ) {
-        // Collect the models that need no comparison with the reading from before the crash: those that the
-        // restart has restored from a copy, has reported as lost, or may lose with the operator's consent.
-        // For a restored or newly lost model, also withdraw any earlier advice to restore it from a copy,
-        // because that advice is outdated.
-        let restores = restart.restores().iter();
-        let restores = restores.filter(|it| !it.copy.is_converted());
-        let restored = restores.flat_map(|it| it.models.iter().flatten());
-        let lost = findings.iter().filter_map(|finding| match finding {
-            Finding::Lost(lost) => Some(&lost.model),
-            _ => None,
-        });
-        let mut settled = BTreeSet::from_iter(restored.chain(lost).cloned());
+        // Any earlier advice to restore one of these models from a copy is outdated.
+        let mut settled = restored_or_lost_models(restart, findings);
         for model in &settled {
             self.records.forget_restorable(model);
         }
+        // The comparison below skips those models, and any whose loss the operator has accepted.
         settled.extend(restart.accepted().iter().cloned());
         let watch = self.records.crash_watch();
         let has_crashed = watch.is_some_and(CrashWatch::has_crashed);
         let is_comparison_due = watch.is_some_and(CrashWatch::is_comparison_due);
-        if let Some(actual) = actual.filter(|_| has_crashed) {
-            // The report of a loss names a copy from which to restore. The restart made its own copy after
-            // the crash, so that copy may lack the lost records. Record the restart's findings as crash
-            // findings, which name the watch's older copy. They return to `findings` below.
+        if has_crashed && let Some(actual) = actual {
+            // The restart made its copy after the crash, so only the watch's older copy may have the lost
+            // records. Recording a loss as a crash finding offers that copy for a restore.
+            // `take_crash_findings` below moves these findings back.
             self.records.record_crash_findings(std::mem::take(findings));
             // Compare only if this crash has not been judged yet. Otherwise, records that clients have
             // deleted since then would look like a loss.
@@ -333,7 +320,9 @@ impl<H: DataHost> Step<'_, H> {
         let now_ms = self.host.unix_ms();
         // If a run exited without saving, the restart's copy may be needed to recover records, so keep
         // it longer.
-        if let Some(copy) = copy.as_ref().filter(|_| restart.has_unsaved_exit()) {
+        if let Some(copy) = &copy
+            && restart.has_unsaved_exit()
+        {
             self.records.keep_for_crash(copy, now_ms);
         }
         let watch = match (self.host.layout().storage, self.host.run(), counted) {
@@ -345,4 +334,17 @@ impl<H: DataHost> Step<'_, H> {
         };
         self.records.begin_crash_watch(watch);
     }
+}
+
+/// Returns the models that `restart` has restored from a copy, or that its `findings` report as lost. A
+/// model that was only converted for an older binary does not count as restored.
+fn restored_or_lost_models(restart: &Restart, findings: &[Finding]) -> BTreeSet<String> {
+    let restores = restart.restores().iter();
+    let restores = restores.filter(|it| !it.copy.is_converted());
+    let restored = restores.flat_map(|it| it.models.iter().flatten());
+    let lost = findings.iter().filter_map(|finding| match finding {
+        Finding::Lost(lost) => Some(&lost.model),
+        _ => None,
+    });
+    restored.chain(lost).cloned().collect()
 }

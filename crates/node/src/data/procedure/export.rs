@@ -5,9 +5,7 @@
 //! (its request filter). A loss of secrets needs the operator's consent, while a loss of the settings only
 //! gets a *finding*, a note for the operator.
 
-use aegis_updates_model::data::{
-    Amount, Carry, DataError, ExportMode, Exported, Finding, Loss, MemoryState,
-};
+use aegis_updates_model::data::{Amount, Carry, DataError, ExportMode, Finding, Loss, MemoryState};
 
 use super::host::DataHost;
 use super::step::Step;
@@ -32,8 +30,8 @@ impl<H: DataHost> Step<'_, H> {
         };
         let is_planned = self.records.restart().is_some();
         let carry = self.records.carry_mut();
-        // Record the running process as the holder, so that its exit is noticed even if no export
-        // follows.
+        // Make the running process the holder, so that its exit is noticed even if no export follows. If an
+        // export exists, the holder must stay as it was then, to show whether that export is still current.
         if carry.export().is_empty() && !is_planned {
             carry.follow(memory, None);
         }
@@ -74,7 +72,7 @@ impl<H: DataHost> Step<'_, H> {
             Ok(exported) => exported,
             // The database has just responded to a count, so return the error and have the step retried.
             Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
-            Err(why @ DataError::BadResponse { .. }) if mode != ExportMode::Probe => {
+            Err(why @ DataError::BadResponse { .. }) if !is_rehearsal => {
                 return Ok(Some(Finding::SettingsNotExported(why)));
             }
             Err(_) => return Ok(None),
@@ -82,16 +80,18 @@ impl<H: DataHost> Step<'_, H> {
         if may_have_unexported_secrets(carry, memory) {
             exported.left.extend(hidden_by_seal(facts));
         }
-        if mode != ExportMode::Probe {
-            carry.record_export(&exported, memory, fence);
+        if is_rehearsal {
+            facts.left_by_export = Some(exported.left);
+            let has_content = !exported.export.is_empty();
+            return Ok(has_content.then_some(Finding::WillCarry(exported.export)));
         }
-        let finding = describe(&exported, mode);
+        carry.record_export(&exported, memory, fence);
         facts.left_by_export = Some(exported.left);
-        Ok(finding)
+        Ok(exported.settings_refusal.map(Finding::SettingsNotExported))
     }
 }
 
-/// Whether the vault has ever written its files, and no earlier export of its secrets awaits its import.
+/// Whether the vault's files hold secrets, and no earlier export of them awaits its import.
 fn may_have_unexported_secrets(carry: &Carry, memory: MemoryState) -> bool {
     let is_exported = carry.is_import_due() && carry.export().secrets > 0;
     memory.written_unix_ms.is_some() && !is_exported
@@ -113,15 +113,4 @@ fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
     let model = live.sealed.iter().find(|model| !live.has_records(model))?;
     let files = vec!["the sealed vault, unless it is unsealed first".to_owned()];
     Some(Loss::new(model, Amount::Files(files)))
-}
-
-fn describe(exported: &Exported, mode: ExportMode) -> Option<Finding> {
-    match mode {
-        ExportMode::Probe if exported.export.is_empty() => None,
-        ExportMode::Probe => Some(Finding::WillCarry(exported.export)),
-        _ => exported
-            .settings_refusal
-            .clone()
-            .map(Finding::SettingsNotExported),
-    }
 }
