@@ -73,6 +73,7 @@ impl Executor {
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),
                 awaits_unsealing: protector.is_some_and(|it| it.secrets.awaits_unsealing()),
                 peers: self.read_peers(probe).await,
+                // The caller sets these two with `FenceCause::add_to`, if a fence outlasts a failed restart.
                 is_problem_passing: false,
                 fence_cause: None,
                 problem_kind: problem.as_ref().map(|it| it.kind.clone()),
@@ -93,8 +94,8 @@ impl Executor {
         }
     }
 
-    /// Returns the first problem in order of priority. `start_refusal` is the reason why the restart guard
-    /// keeps the database down, if it does.
+    /// Returns the first problem in order of priority. `start_refusal` is set if the host keeps a former
+    /// primary down, because its start would overwrite its replicas' newer data.
     fn most_urgent_problem(
         &self,
         ledger: &Ledger,
@@ -179,8 +180,8 @@ impl Executor {
     }
 }
 
-/// Returns the probe's error or the report of missing data. If there are both, the error takes priority
-/// only if the database responds as healthy.
+/// Returns why the probe could not inspect the database's process, or the report of missing data. If there are
+/// both, the probe's error takes priority only if the database responds as healthy.
 fn process_error_or_missing_data(ledger: &Ledger, probe: &HealthProbe) -> Option<String> {
     let process_error = probe.process_error.clone();
     let missing_data = ledger.data.missing_data.as_ref();

@@ -127,10 +127,12 @@ impl LeaderGuard {
         ))
     }
 
-    /// Probes the peers. Returns `None` if the database may start, and otherwise the steps with which an
-    /// operator can keep the replicas' data. `remove` is the shell command that ends the hold. Fails if the
-    /// file or the configuration cannot be read, or if a hold is needed and no peer is known to have data.
-    /// `check` then holds the start too.
+    /// Probes the peers. `remove` is the shell command that ends the hold.
+    ///
+    /// - `Ok(None)`: the database may start.
+    /// - `Ok(Some(steps))`: the start is held, and these steps let an operator keep the replicas' data.
+    /// - `Err`: the start is held, but there are no steps. Either the file or the configuration is unreadable,
+    ///   or no peer is known to have data.
     async fn advice_if_held(&self, remove: &str) -> anyhow::Result<Option<String>> {
         let path = self.path.clone();
         let load_adapter = self.load_adapter.clone();
@@ -155,6 +157,7 @@ impl LeaderGuard {
         let peer = peer.context(
             "one is down or fails its probes. Run `aegis-updates doctor` on the primary's host",
         )?;
+        // There is always advice, because `has_restart_guard` was true.
         Ok(http.promotion_advice(peer, &peers).map(|steps| {
             format!(
                 "To keep the data, make {} the primary. On the former primary's host, {steps}; run {remove}. Then \

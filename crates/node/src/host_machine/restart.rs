@@ -90,6 +90,7 @@ fn must_stop_again(
     probe: &HealthProbe,
     target: Digest,
 ) -> bool {
+    // The host may not repeat a stop on its own in a hard fork, or if it restores a database backup.
     if !work.is_rollback() || !work.is_independent() {
         return false;
     }
@@ -98,12 +99,16 @@ fn must_stop_again(
     let runs_other = probe.database.digest.is_some_and(|it| it != target);
     let is_wrong_process = runs_other && probe.database.installed == Some(target);
     // Repeat the stop only before this daemon has completed any effect. Otherwise a manager that always
-    // starts another binary would cause endless stops.
+    // starts another binary would cause endless stops. `changed_ms` is the daemon's start time until an
+    // effect ends.
     let has_run_no_effect = Some(context.memory.changed_ms) == context.memory.started_ms;
     is_after_stop && is_wrong_process && has_run_no_effect
 }
 
-/// Stops the old process, after running `DataEffect::Protect` if that is still due.
+/// Stops the old process.
+///
+/// `DataEffect::Protect`, the data check before a stop, normally runs before the swap. If `must_stop_again` has
+/// reset it, `protect_data` runs it here, and `retry_protection` handles a failed attempt.
 fn stop(
     context: &mut StepContext,
     work: &Work,
@@ -119,7 +124,8 @@ fn stop(
         return handle_stop_failure(context, work, failure);
     }
     if is_already_restarted(work, probe, target_digest) {
-        // The restart happened before this daemon started. Do not stop the new process.
+        // The restart happened before this daemon started. Do not stop the new process. `swapped` marks a
+        // binary that is installed but has not been started, which no longer applies.
         context.ledger.binaries.swapped = false;
         return work::enter(context, Step::Verifying);
     }
@@ -131,8 +137,6 @@ fn stop(
     if let Some(flow) = drain::revert_if_recovered(context, work) {
         return flow;
     }
-    // The data checks normally run before the swap. They are due here only after `must_stop_again` has
-    // reset them.
     if let Some(flow) = data_checks::protect_data(context, work) {
         return flow;
     }

@@ -17,9 +17,9 @@ impl Work {
     /// Returns how long the comparison must wait before it counts records, because it has started early.
     /// Returns `None` if it starts at the usual time.
     ///
-    /// Verification needs several healthy probes, and the comparison usually starts with one probe to go.
-    /// In an update, its first attempt starts with two to go, and uses the extra probe interval only to
-    /// list the data files. A rollback does not start early, because its probes follow each other closely.
+    /// For example, if four healthy probes are required, the comparison counts after the third. In an update,
+    /// its first attempt starts after the second, and lists the data files during that extra interval. A
+    /// rollback does not start early, because its probes follow each other closely.
     pub fn comparison_lead(&self) -> Option<Millis> {
         let deadlines = &self.intent.deadlines;
         let is_first_attempt =
@@ -38,7 +38,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     if context.memory.health.good_probes() >= required_probes {
         return finish_verification(context, work, probe);
     }
-    if may_compare_early(context, work, required_probes)
+    if may_start_comparison(context, work, required_probes)
         && let Some(flow) = data_checks::verify_data(context, work)
     {
         return flow;
@@ -77,7 +77,8 @@ fn finish_verification(context: &mut StepContext, work: &Work, probe: &HealthPro
 /// The comparison must not pass while two or more probes are still to come. Until it passes, a rollback can
 /// restore every data file from the copy that was made before the restart. A release that fails one of its
 /// first probes should still get that complete restore.
-fn may_compare_early(context: &StepContext, work: &Work, required_probes: u32) -> bool {
+fn may_start_comparison(context: &StepContext, work: &Work, required_probes: u32) -> bool {
+    // With a lead, the comparison starts one probe sooner, but waits that long before it counts.
     let probes_left = if work.comparison_lead().is_some() {
         2
     } else {
@@ -100,9 +101,9 @@ fn describe_wrong_version(work: &Work, probe: &HealthProbe) -> String {
 /// Waits for further probes, or fails the work if the verify timeout has passed.
 fn wait_or_time_out(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
-    // The timeout runs from the end of the host's last action (`changed_ms`), such as a data check, because
-    // the time and load of those actions are not the release's fault. `verify_data` limits how often a
-    // check is repeated, so the timeout still expires.
+    // The host's own actions, such as a data check, are not the release's fault. The timeout is therefore
+    // extended by `own_ms`, the time from the start of this step to the end of the last action.
+    // `verify_data` limits how often a check is repeated, so the timeout still expires.
     let own_ms = context.memory.changed_ms.saturating_sub(work.since_ms);
     let timeout = Millis(deadlines.verify.0.saturating_add(own_ms));
     if context.elapsed(work.since_ms) < timeout.0 {

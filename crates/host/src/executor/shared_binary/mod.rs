@@ -148,7 +148,7 @@ impl Executor {
             .await
     }
 
-    /// Runs the five steps that the module's header lists. The result is that of `sync_shared_file`.
+    /// Runs the five steps that the module's header lists. Returns whether another pass is worthwhile.
     async fn run_pass(
         &self,
         shared_file: &SharedFile,
@@ -168,16 +168,17 @@ impl Executor {
         shared_file
             .is_between_plans
             .send_replace(!survey.has_plan());
+        // A failed refresh must not hold up the shared file, so its error is returned last.
         let refreshed = self.refresh_copy(&state.own.history).await;
 
         let decision = self.decide_shared(&survey);
-        let is_due = matches!(decision, Decision::AwaitMoves | Decision::Replace(_));
+        let file_must_change = matches!(decision, Decision::AwaitMoves | Decision::Replace(_));
         let pass = Pass {
             node,
             latest: &latest,
             // All nodes move as soon as any node is being updated to a binary that the file does not hold.
             // That update will soon need the file replaced, and then does not have to wait for the moves.
-            must_move: is_due || survey.targets().any(|target| target != survey.file),
+            must_move: file_must_change || survey.targets().any(|target| target != survey.file),
             is_responsible: survey.is_responsible(node, &state.own),
             survey,
             decision,
@@ -201,7 +202,7 @@ impl Executor {
                 .await;
         }
         refreshed?;
-        Ok(is_due && state.failure.is_none())
+        Ok(file_must_change && state.failure.is_none())
     }
 
     /// Decides whether the file must change. `decide` never puts a quarantined release into the file.
@@ -240,6 +241,7 @@ impl Executor {
             && pass.is_responsible
             && result.is_ok()
         {
+            // Reuse the file that `first_start` has written in advance, if it holds the same binary.
             let prepared = match state.preparation.take() {
                 Some(preparation) if preparation.digest == binary.digest => preparation.file,
                 _ => None,
@@ -269,11 +271,11 @@ impl Executor {
         // Outside an update, the move must not change which binary starts. The private copy must
         // equal the running binary or, for a stopped node, the shared file.
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
-        let current = match latest.running_digest() {
+        let expected = match latest.running_digest() {
             Some(running) => Some(running),
             None => run_blocking(move || digests.hash_path(install.shared()?).ok()).await,
         };
-        if latest.updating_to().is_none() && current != self.installed().await.ok().flatten() {
+        if latest.updating_to().is_none() && expected != self.installed().await.ok().flatten() {
             return Err(Cause::StaleCopy);
         }
         // After a crash, PM2 restarts the path that it has in memory. After a reboot, it starts the path in

@@ -50,9 +50,8 @@ impl Executor {
     /// file and no plan or action is in progress. `history` is the daemon's stored record of the shared
     /// file.
     ///
-    /// If the running binary is older than the one that a plan has installed, a refresh would undo that
-    /// upgrade, so the private copy stays. The function then returns `Problem::OlderStart`, unless the plan
-    /// failed before it started its binary, in which case the older binary is expected to run.
+    /// Returns `Problem::OlderStart` instead if a refresh would undo a plan's upgrade. For example, a plan
+    /// has installed 0.3.0, and an operator then starts a shared file that still holds 0.2.6.
     pub(super) async fn refresh_copy(
         &self,
         history: &History,
@@ -83,8 +82,10 @@ impl Executor {
             return Ok(None);
         }
         // The cluster knows the version of the private copy only if a plan has installed that copy.
-        let planned = latest.installed().and_then(|it| self.link.version_of(it));
-        if planned.is_some_and(|version| is_below(&running.version, &version)) {
+        let copy_version = latest.installed().and_then(|it| self.link.version_of(it));
+        if copy_version.is_some_and(|version| is_below(&running.version, &version)) {
+            // A node that is between actions but not idle has installed a binary and never started it,
+            // because its update failed. The older binary is then expected to run.
             return Ok(latest.is_idle().then_some(Problem::OlderStart));
         }
         tracing::info!(version = running.version, "updating the private copy");
@@ -104,7 +105,7 @@ impl Executor {
 /// To allow an earlier refresh, this falls back to `history.followed`, the digest and version that were
 /// last recorded for the shared file, if the running process has that digest.
 fn running_binary(latest: &Latest, history: &History) -> Option<Binary> {
-    let shared = history.followed.clone();
-    let shared = shared.filter(|it| latest.running_digest() == Some(it.digest));
-    latest.running().or(shared)
+    let is_running = |binary: &Binary| latest.running_digest() == Some(binary.digest);
+    let from_history = history.followed.clone().filter(is_running);
+    latest.running().or(from_history)
 }

@@ -34,7 +34,7 @@ const SYN: &str = "tcp flags & (syn | ack) == syn";
 pub(super) struct Table {
     pub name: String,
     pub settings: ListenerSettings,
-    /// The listener's sockets, one per address family.
+    /// The listener's sockets, to which the peers are diverted. There is one for each address family.
     targets: Vec<SocketAddr>,
 }
 
@@ -53,7 +53,8 @@ impl Table {
     /// chain `refuse`, which sends a TCP reset.
     ///
     /// The `prerouting` chain also sees connections from this host, on the loopback interface. At
-    /// priority 0, it runs after any NAT that translates another address to the database's.
+    /// priority 0, it runs after any NAT that translates another address to the database's. `flags owner`
+    /// makes the kernel remove the table when the `nft` process exits.
     pub(super) fn create(&self) -> Vec<String> {
         let name = &self.name;
         let chain =
@@ -102,8 +103,8 @@ impl Table {
         commands
     }
 
-    /// Returns the commands that exempt the processes of a control group, by giving their packets `OWN_MARK`.
-    /// The counter `admitted` counts those packets.
+    /// Returns the commands that exempt the processes of a control group, so that a systemd unit's stop command
+    /// can reach the database. Their packets get `OWN_MARK`, and the counter `admitted` shows if there were any.
     pub(super) fn admission(&self, group: &str) -> Vec<String> {
         // `nft` resolves the path under /sys/fs/cgroup. A system with both cgroup versions has
         // version 2 in the subdirectory `unified`.

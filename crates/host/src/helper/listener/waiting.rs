@@ -7,6 +7,10 @@
 //!
 //! Waiting writes form a *line*, so that they reach the database in order of arrival. The write that holds
 //! the lock `Listener::turn` is first in line, and has the *turn*. Reads wait too, but not in line.
+//!
+//! For example, writes A and B arrive during a restart. A takes the turn and polls the database, while B waits
+//! for the lock. Once the database is back, A is sent. B gets the turn `WRITE_GAP` after A's response, or after
+//! `TURN_MAX` if A is slow.
 
 use std::io;
 use std::net::SocketAddr;
@@ -43,8 +47,8 @@ const ORDER_MAX: Duration = Duration::from_secs(3);
 /// How often a waiting request checks whether the database is back.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The first place in line. It guards a timestamp, which the first write updates for as long as the database
-/// is unavailable. Afterwards, the timestamp therefore shows when the database came back.
+/// The first place in line. It guards the last time at which the first write found the database unavailable.
+/// Once the line moves, that is about when the database came back.
 type Turn<'a> = MutexGuard<'a, Instant>;
 
 /// The addresses of a client's connection, by which the kernel is asked whether it is still open.
@@ -98,7 +102,8 @@ pub(crate) async fn deliver<T>(
     }
 }
 
-/// Waits until `try_admit` returns a token. Returns `None` if the client has gone or may wait no longer.
+/// Waits until `try_admit` returns a token, and meanwhile keeps the time in a write's `turn` current. Returns
+/// `None` if the client has gone or may wait no longer.
 async fn await_admission(
     listener: &Listener,
     connection: Connection,
@@ -147,9 +152,10 @@ async fn send_in_turn<T>(turn: Turn<'_>, arrived: Instant, send: impl Future<Out
 
 /// Waits until this write is the first in line. Returns `None` if its client has gone.
 async fn await_turn(listener: &Listener, connection: Connection) -> Option<Turn<'_>> {
-    let mut turn = pin!(listener.turn.lock());
+    // Keep one future across the checks of the connection, because a new one would join the end of the line.
+    let mut place_in_line = pin!(listener.turn.lock());
     while connection.is_open() {
-        if let Ok(turn) = timeout(TURN_MAX, &mut turn).await {
+        if let Ok(turn) = timeout(TURN_MAX, &mut place_in_line).await {
             return Some(turn);
         }
     }

@@ -17,6 +17,7 @@ impl Protector {
     /// rollback saves the current files before it restores the whole copy.
     pub(crate) async fn check_whole_copy(&self) -> Result<(), Failure> {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
+        // `check_room` needs the data directory of the process that this call finds.
         let observed = session.state.observe_process().await;
         observed.map_err(Objection::Failed)?;
         let checked = procedure::check_room(&mut session, 2).await;
@@ -31,6 +32,7 @@ impl Protector {
         if self.site.data_dir.is_none() {
             return false;
         }
+        // `Session::begin` would also take over an export of the secrets, but this only reads.
         let Ok(mut session) = Session::begin_without_adopting(self).await else {
             return true;
         };

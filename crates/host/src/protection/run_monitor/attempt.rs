@@ -1,4 +1,5 @@
-//! Runs one step of the run monitor without delaying more urgent work.
+//! Runs one step of the *run monitor* without delaying more urgent work. The monitor is the background task
+//! that checks the data between planned restarts, for example after a crash.
 //!
 //! Every step of the data checks needs the lock on their stored state. The monitor's steps never wait for
 //! that lock, and the slow ones give it up as soon as a plan or a restarted database needs it.
@@ -65,8 +66,8 @@ pub(super) fn serving_binaries(protector: &Protector) -> Option<Binaries> {
     Some(binaries)
 }
 
-/// Whether an active plan has given this node an intent that has no result yet. A plan that has paused
-/// because of a replacement has no such work, so the replacement is still checked.
+/// Whether an active plan has given this node an intent that has no result yet. An active plan alone is not
+/// enough: it may have paused because the binary was replaced by hand, and the monitor must check that binary.
 pub(super) fn has_plan_work(protector: &Protector) -> bool {
     let applied = protector.site.link.applied();
     applied.is_some_and(|it| it.is_plan_active && it.intent.is_some() && it.result.is_none())

@@ -100,9 +100,9 @@ impl Carried {
         key.encrypt(self).map(Some)
     }
 
-    /// Passes on `earlier`, the result of reading the existing export, with one exception. If that export's
-    /// encryption key is lost and the export is no longer needed, returns an empty export instead of the
-    /// error, so that a new export can replace the file.
+    /// Treats an export as empty if its key is lost and it is no longer needed, so that a new export can
+    /// replace it. `earlier` is the result of reading that export, and `unexportable` is what the vault has
+    /// just failed to return.
     ///
     /// The export is still needed if it has secrets that the vault cannot supply: either their import is
     /// still due, or the vault refuses to be read.
@@ -127,6 +127,9 @@ impl Carried {
     }
 
     /// Builds the next export from this earlier one, and returns it with a summary for `Carry`.
+    ///
+    /// For example, this export has `a=1` and `b=2`, and the vault now has only `b=3`. `Replace` gives `b=3`.
+    /// `Merge` gives `a=1` and `b=3`, and keeps `b=2` in `replaced`.
     pub(super) async fn renew(
         mut self,
         aegis: &Aegis,
@@ -143,10 +146,11 @@ impl Carried {
         if mode == ExportMode::Merge && self.summary().secrets < recorded.secrets {
             lost.insert(VAULT_MODEL.to_owned());
         }
-        // Drop the earlier secrets, so that an import does not bring back those that clients have deleted.
-        let is_only_copy = mode == ExportMode::Merge
+        // Keep the earlier secrets only if the vault cannot supply them. An import would otherwise bring
+        // back those that clients have deleted.
+        let keeps_earlier = mode == ExportMode::Merge
             || (recorded.secrets > 0 && has_vault_refused(&vault.unexportable));
-        if !is_only_copy {
+        if !keeps_earlier {
             self.secrets = Secrets::default();
             self.replaced = Secrets::default();
         }

@@ -78,8 +78,8 @@ impl NextStart {
         }
     }
 
-    /// Describes a start by the built-in supervisor, assuming that the `running` process already has the
-    /// configured `launch`.
+    /// Like `configured`, but compares `launch` with itself, so the edit is empty. It serves a database that
+    /// may overwrite its command line while it runs, which would look like an edit.
     pub(super) fn configured_without_edit(running: &Launch, launch: Launch) -> Self {
         let launch = with_default_owner(launch, running);
         Self::new(Source::Configuration, &launch.clone(), launch)
@@ -138,14 +138,14 @@ impl NextStart {
         let launch = start.launch.unwrap_or_else(|_| running.clone());
         let mut next = Self::new(Source::Unit(start.unit), running, launch);
         next.is_unprobed = is_unprobed;
-        // The description quotes arguments, into which systemd may have expanded a secret variable. The
-        // values of the variables are therefore masked, apart from those that name a directory.
-        let values = running
+        // The description quotes arguments, in which systemd may have expanded a variable, as in
+        // `--token $TOKEN`. Any variable may be a secret, apart from those that name a directory.
+        let secrets = running
             .database_variables()
             .chain(next.launch.database_variables())
             .filter(|(name, _)| !name.ends_with("_DIRECTORY"))
             .map(|(_, value)| value.as_str());
-        next.description = next.description.map(|text| mask_values(&text, values));
+        next.description = next.description.map(|text| mask_values(&text, secrets));
         // For the unit's other settings and the files that it reads, only digests are known. The
         // description can therefore name what has changed, but not how.
         if !start.changed_inputs.is_empty() {

@@ -4,8 +4,9 @@
 //! in which it did not is an *outage*, and is reported as a possible loss. If the peers run on the same
 //! host, a reboot stops them too, so no write was missed, and the loss is withdrawn before it is reported.
 //!
-//! This file gathers the times of the boot and of each database's start. `Outage::is_shared_with_peers` in
-//! the `node` crate judges them.
+//! This file gathers the times of the boot and of each database's start, and `Outage::is_shared_with_peers`
+//! judges them. `RecordGuard` is the locked record of the plan's samples. It holds the `outage`, and in
+//! `coverage` the listener's settings, which have the addresses of this database and its peers.
 
 use aegis_updates_host_os::{ProcessIdentity, is_local_address, proc, run_blocking, unix_ms};
 use aegis_updates_node::data::outage::SharedReboot;
@@ -73,7 +74,7 @@ impl RecordGuard<'_> {
     /// Checks whether a reboot kept every peer down for as long as this node's database. If so, withdraws
     /// the outage once the database listens again. If not, remembers that the outage must be reported.
     pub(super) async fn review_shared_reboot(&mut self) {
-        let Some((_, outage)) = self.outage else {
+        let Some((_plan, outage)) = self.outage else {
             return;
         };
         let Some((reboot, own_port)) = self.shared_reboot().await else {
@@ -90,6 +91,7 @@ impl RecordGuard<'_> {
         self.withdraw_outage();
     }
 
+    /// Returns `None` unless the host has booted since the previous daemon process's last sample.
     fn last_reboot(&self) -> Option<Reboot> {
         let reboot = Reboot {
             sampled_unix_ms: self.cache.earlier_sample_unix_ms?,
@@ -112,6 +114,7 @@ impl RecordGuard<'_> {
         for peer in peers {
             let address = resolve_one(&peer.address).await.ok()?;
             let port = Port::inspect(address.port()).await?;
+            // A peer that is still down adds no time.
             peer_starts.extend(port.server_started_unix_ms());
         }
         let times = SharedReboot {

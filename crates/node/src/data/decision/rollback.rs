@@ -6,6 +6,10 @@
 //! a form that the target reads. Records are *known to be missing* if a binary lacked them when it failed
 //! the checks after its start.
 //!
+//! For example, the new release has written `sql` and `documents` in formats that the target cannot read. If
+//! only `sql` can be converted, the proposal converts it, restores `documents` from `copy`, and lists the
+//! changes to `documents` as its loss.
+//!
 //! `propose` takes the first of these cases that applies:
 //!
 //! | Case | What it restores | What is lost |
@@ -34,7 +38,7 @@ use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
 /// Returns the proposal for the first case in the table above that applies.
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);
-    if gets_own_files(facts, copy)? {
+    if starts_on_own_files(facts, copy)? {
         return evidence::only_unsaved(facts).map(keep_files);
     }
     if facts.task.policy.skip_rehearsal {
@@ -61,22 +65,22 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
 }
 
 /// Whether the target starts on files that are as it left them, so that it can read them.
-fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
-    let is_writer = facts.writer == facts.task.target;
+fn starts_on_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
+    let target_is_writer = facts.writer == facts.task.target;
     match facts.situation {
         // Only verified binaries have run. The process must also have stopped, because a running one may
         // hold records that its files lack.
-        Situation::Verified => Ok(is_writer && facts.live == Live::Stopped),
+        Situation::Verified => Ok(target_is_writer && facts.live == Live::Stopped),
         // An unverified binary has run, but clients were shut out. The host discards that binary's
         // changes before the start, by restoring the files that the target wrote.
-        Situation::Fenced { .. } if is_writer => Ok(true),
+        Situation::Fenced { .. } if target_is_writer => Ok(true),
         // An unverified binary has run, and either clients could reach it (`Exposed`) or the target is
         // not the writer. The files are then the target's own only if they still equal `copy`.
         Situation::Fenced { .. } | Situation::Exposed { .. } => match copy {
             None => Ok(false),
             // The running process is not the target, and will save further records in its own format when
             // it stops. Even if the files equal the copy now, they may not at the start.
-            Some(_) if !is_writer && facts.counted().is_some_and(saves_at_stop) => Ok(false),
+            Some(_) if !target_is_writer && facts.counted().is_some_and(saves_at_stop) => Ok(false),
             Some(copy) => Ok(facts.ask_what_changed_since(copy)?.is_empty()),
         },
     }
@@ -194,7 +198,7 @@ fn restore_unreadable(
     target: Read<'_>,
     unreadable: Vec<Loss>,
 ) -> Result<(Option<Restore>, Vec<Loss>), Stop> {
-    let (models, unrestorable) = match (target, copy) {
+    let (to_restore, unrestorable) = match (target, copy) {
         // There is nothing to restore from.
         (_, None) => (BTreeSet::new(), unreadable),
         // The target did not start, and any file that has changed may be the cause.
@@ -210,11 +214,11 @@ fn restore_unreadable(
         }
     };
     if let Some(copy) = copy
-        && !models.is_empty()
+        && !to_restore.is_empty()
     {
         let (target_on_copy, losses) =
-            evidence::cost_of_restore(facts, copy, &models, target.ok())?;
-        let restore = Restore::of_models(copy, models, Some(target_on_copy.clone()));
+            evidence::cost_of_restore(facts, copy, &to_restore, target.ok())?;
+        let restore = Restore::of_models(copy, to_restore, Some(target_on_copy.clone()));
         return Ok((Some(restore), merge(losses, unrestorable)));
     }
     // The files stay as they are, so a target that failed on them would fail again.

@@ -5,9 +5,9 @@
 //! operator.
 //!
 //! To learn what a rollback would recover, the host can make a *control run*: it starts the old binary in
-//! a sandbox, on the copy of the data that the rollback would restore, and counts the records.
-//!
-//! `procedure::comparison` gathers the counts, and calls `judge`.
+//! a sandbox, on the copy of the data that the rollback would restore, and counts the records. For example,
+//! 9 keys were counted behind a fence, and 8 are left after the restart. If the control run finds 9, the node
+//! stays out. If it also finds 8, the loss is *final*: the node serves, and the loss is reported.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ pub(crate) struct Verdict {
     pub findings: Vec<Finding>,
 }
 
-/// What a lower count in one model means.
+/// What a lower count in one model means. Only `Missing` keeps the node out of rotation.
 enum Meaning {
     /// The operator has accepted the loss.
     Accepted,
@@ -126,7 +126,7 @@ fn interpret(
     if tolerance.accepted.contains(model) {
         return Meaning::Accepted;
     }
-    let was_accepted = tolerance.accepted_earlier.contains(model);
+    let was_accepted_earlier = tolerance.accepted_earlier.contains(model);
     // Whether the database responds to requests for this model at all.
     let is_served = actual.items(model).is_some();
     // A client with access can delete records, but cannot remove a model or damage a file.
@@ -135,7 +135,7 @@ fn interpret(
     // A rollback cannot bring back records that were in no file, so the node may serve. A model that is not
     // served at all gets no such exemption, because the release itself may be broken.
     if is_served && tolerance.unrecoverable.contains(model) {
-        return if was_accepted {
+        return if was_accepted_earlier {
             Meaning::Accepted
         } else {
             Meaning::NeverStored
@@ -146,7 +146,7 @@ fn interpret(
     if is_served && part.is_final(loss, actual) {
         return if !is_damaged && is_explained(loss, &part.reading, actual) {
             Meaning::Explained
-        } else if was_accepted {
+        } else if was_accepted_earlier {
             Meaning::Accepted
         } else if may_be_clients {
             Meaning::Unexplained

@@ -7,9 +7,11 @@
 //! | Differ from the copy's | Are proven equal | Nothing |
 //! | Differ from the copy's | Differ, or cannot be compared | Every change since the copy |
 //!
-//! Each reading is named after its binary and its input. For example, `writer_on_copy` is what the writer
-//! reads from the copy, and `target_on_files` is what the old binary reads from the current files. A file is
-//! *unread* in a reading if it has content, but the binary reported no records from it.
+//! For example, 0.3.0 (the writer) has rewritten the `documents` files in a format that 0.2.6 (the target)
+//! cannot read. If 0.3.0 reads the same documents from the copy as from the current files, no client has
+//! changed any, and the restore loses nothing.
+//!
+//! A file is *unread* in a reading if it has content, but the binary reported no records from it.
 //!
 //! An `ask_` call returns `Stop::Ask` until the host has gathered its fact and repeats the decision.
 
@@ -85,18 +87,18 @@ impl Readings<'_> {
             }
         }
         // `live` is only the fallback, because a running database can hold records that its files lack.
-        let Some(in_files) = self.writer_on_files.or(self.live) else {
+        let Some(current) = self.writer_on_files.or(self.live) else {
             return losses;
         };
         // For each model with a loss, also name the files that are unread now, although the target reads
         // them in the copy. If an operator repairs those files, the restore may become unnecessary.
-        let mut unread = self.target_on_copy.unread_by(in_files);
-        unread.retain(|file| losses.iter().any(|loss| loss.model == file.model));
-        losses.extend(unread);
-        // If a model's files are identical in the copy, restoring them changes nothing. Any record that
-        // the target cannot read from them is still lost.
+        let mut unread_files = self.target_on_copy.unread_by(current);
+        unread_files.retain(|unread| losses.iter().any(|loss| loss.model == unread.model));
+        losses.extend(unread_files);
+        // If a model's files are identical in the copy, restoring them changes nothing. Any `current`
+        // record that the target cannot read from them is still lost.
         let identical = models.difference(changed);
-        losses.extend(identical.filter_map(|model| in_files.loss(model, self.target_on_copy)));
+        losses.extend(identical.filter_map(|model| current.loss(model, self.target_on_copy)));
         losses
     }
 

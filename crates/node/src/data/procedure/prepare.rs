@@ -8,8 +8,12 @@
 //! Neither stops the database or begins a restore, so a refusal leaves the data as it is. They change
 //! live files only to complete a restore that a crash interrupted.
 //!
-//! The *write store* is where the host keeps the writes that peers replicate while the database is down.
-//! *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
+//! `decide` may need further facts, such as a trial's result. `answer` gathers each one and repeats `decide`,
+//! until that returns a refusal or a `Start`, which lists what to restore before the binary starts.
+//!
+//! A database is *uncountable* if it does not let the host count its records, so that no count can check
+//! its restart. The *write store* is where the host keeps the writes that peers replicate while the database
+//! is down. *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 
 mod uncountable;
 
@@ -75,16 +79,17 @@ impl<H: DataHost> Step<'_, H> {
             Ok(()) => None,
             Err(why) => self.without_write_store(&facts, why).err(),
         };
+        // Prepare for the `NotCountable` arm below now, because `answer` consumes `facts`.
         let may_go_unchecked = self.records.may_go_unchecked();
         let verified_binary = self.records.writer().unwrap_or(facts.writer);
-        let verified_alone = Trial::new(&facts.files(), &[verified_binary]);
+        let second_trial = Trial::new(&facts.files(), &[verified_binary]);
         let (mut start, facts) = match answer(self.host, facts, decide).await {
             Ok(decided) => decided,
             // A trial could not count the records, and this database has never been counted. The new
             // release may be the cause, so run a second trial with only the last binary that passed the
             // data checks. If that trial cannot count either, treat the database as uncountable.
             Err(Objection::NotRehearsed(DataError::NotCountable)) if may_go_unchecked => {
-                self.confirm_uncountable(task, &verified_alone).await?;
+                self.confirm_uncountable(task, &second_trial).await?;
                 return self.rehearse_uncountable(task).await;
             }
             Err(objection) if write_refusal.is_some() => {

@@ -78,6 +78,8 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
     let Process::Running(_) = step.host.observe_process().await? else {
         return Ok(Vec::new());
     };
+    // `note_exit` first records the exit of any earlier holder. `memory` names the running process and when
+    // it last wrote a secret, and is `None` for a database that keeps nothing only in memory.
     let Some(memory) = step.note_exit().await? else {
         return Ok(Vec::new());
     };
@@ -89,6 +91,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
     }
     match step.host.export(carry.export_mode()).await {
         Ok(exported) => {
+            // `None` records that no fence protects this export from later writes.
             carry.record_export(&exported, memory, None);
             if !carry.export().is_empty() {
                 notes.push(RebootNote::Exported(carry.export()));
@@ -104,10 +107,8 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
         // export.
         Err(DataError::NotCountable) if !memory.is_in_use() => {}
         Err(why) => {
-            // The export failed. `follow` records the running process and when it last wrote a secret, so
-            // that `catch_up` can report the lost secrets after the stop. Skip that if an earlier export
-            // has secrets. The time recorded with that export must stay, because a later write time shows
-            // that the export is outdated.
+            // Record `memory`, so that `catch_up` can report the lost secrets after the stop. But an earlier
+            // export of secrets must keep its write time, because a later one shows that it is outdated.
             if carry.export().secrets == 0 {
                 carry.follow(memory, None);
             }

@@ -77,27 +77,27 @@ impl Watch {
         let now = sample.receivers;
         let last = self.last.replace(now).unwrap_or(now);
         let stayed_open = now.database.is_some() && now.database == last.database;
-        let was_covered = now.listener.is_some() && now.listener == last.listener;
-        let is_direct = stayed_open && !sample.is_diverted;
+        let listener_stayed = now.listener.is_some() && now.listener == last.listener;
+        let reaches_same_database = stayed_open && !sample.is_diverted;
 
+        // The stall's length up to now. It counts even if this sample ends the stall.
         let stalled_ms = self.stall.map(|stall| stall.length_at(sample.at_ms));
         self.stall = match sample.unanswered_ms {
-            Some(waited_ms) if is_direct => Some(Stall {
+            Some(waited_ms) if reaches_same_database => Some(Stall {
                 sampled_ms: sample.at_ms,
                 length_ms: stalled_ms.unwrap_or(waited_ms),
             }),
             _ => None,
         };
-        // A peer's request is waiting at the stalled database. If it can keep waiting there
-        // (`is_direct`), the write is lost only when the peer's last attempt times out. If the process
-        // has exited or the listener has taken over, the request was cut off. The write is then lost if
-        // that was already the last attempt.
-        let limit_ms = if is_direct {
+        // Suppose that a peer sent a write when the stall began, 12 s ago, so its last attempt is waiting.
+        // The same process can still respond in time. But if that process has exited or the listener has
+        // taken over, the attempt was cut off, and the write is lost.
+        let limit_ms = if reaches_same_database {
             GIVES_UP_MS
         } else {
             LAST_ATTEMPT_MS
         };
-        let note = if !stayed_open && !was_covered {
+        let note = if !stayed_open && !listener_stayed {
             Some(Note::Down)
         } else if let Some(for_ms) = stalled_ms
             && for_ms >= limit_ms
