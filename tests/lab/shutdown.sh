@@ -333,7 +333,7 @@ restart_twice_and_crash_twice() {
     expect_ok
     # Nothing shows that the node without a data directory was still empty.
     crash 9090
-    within 30 status_has 'may have lost data: a crash may have lost records that the host could not count'
+    within 30 status_has 'may have lost data: a restart may have lost records that the host could not count'
     acknowledge_losses
     within 15 status_has ^OK
     crash 7001

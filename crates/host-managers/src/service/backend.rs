@@ -162,7 +162,7 @@ pub struct ServiceStatus {
     /// The PID of the database, or of a wrapper script that started it.
     pub pid: Option<u32>,
     pub state: ServiceState,
-    /// The service is `Stopped`, and an exit of the database alone cannot explain that.
+    /// The service is down, and an exit of the database alone cannot explain that.
     pub(crate) is_stop_requested: bool,
     /// A stop or a restart has been requested, and the manager is waiting for the process to exit.
     pub(crate) is_stopping: bool,

@@ -125,7 +125,7 @@ pub enum LossCause {
     OutdatedExport,
     /// Tables that were level with the peers' have a gap after an outage outside a plan.
     Outage,
-    /// The database crashed, and the host has no counts to compare: the database had no data directory,
+    /// The database may have crashed, and the host has no counts to compare: it had no data directory,
     /// or it refused to be counted afterwards. The loss names the model `uncounted`.
     Uncounted,
 }
@@ -209,7 +209,7 @@ impl fmt::Display for LostData {
             }
             LossCause::Outage => format!("the database may have missed {amount} while it was down"),
             LossCause::Uncounted => {
-                "a crash may have lost records that the host could not count".to_owned()
+                "a restart may have lost records that the host could not count".to_owned()
             }
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
             LossCause::Reordered => format!(

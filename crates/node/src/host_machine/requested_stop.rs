@@ -91,11 +91,8 @@ const fn has_operator_stopped(context: &StepContext, probe: &HealthProbe) -> boo
 /// that is down is assumed to be still stopped.
 const fn stays_stopped(probe: &HealthProbe) -> bool {
     let manager = &probe.manager;
-    if probe.is_down() {
-        manager.stopped_by_operator || manager.query_error.is_some()
-    } else {
-        manager.is_stop_requested
-    }
+    let seems_stopped = manager.stopped_by_operator || manager.query_error.is_some();
+    manager.is_stop_requested || (probe.is_down() && seems_stopped)
 }
 
 /// Returns the deadlines of the plan that has started its target binary on this node. Returns `None` if the

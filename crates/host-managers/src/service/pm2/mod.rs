@@ -238,8 +238,11 @@ impl Pm2 {
         let status = entry.into_status(&pm2_shell_command(&self.home));
         // After one of these exit codes, PM2 leaves the application stopped.
         let has_stop_codes = !listed.pm2_env["stop_exit_codes"].is_null();
+        // PM2 itself stops an application that exceeds this limit, which is the release's fault.
+        let has_memory_limit = !listed.pm2_env["max_memory_restart"].is_null();
         Ok(ServiceStatus {
             is_stop_requested: status.is_stop_requested && !has_stop_codes,
+            is_stopping: status.is_stopping && !has_memory_limit,
             program: Some(program::binary_of(&listed.pm2_env)).filter(|it| it.is_absolute()),
             kills_early: kill_timeout::is_short(&listed.pm2_env),
             ..status

@@ -258,11 +258,19 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
             .program()
             .zip(drift::command_line(properties).map(str::to_owned)),
         state,
-        is_stop_requested: state == ServiceState::Stopped
-            && (auto_restart || properties.stopped_before_exit()),
-        // A unit also deactivates after a crash or a watchdog timeout, but then it has no job.
+        is_stop_requested: match state {
+            ServiceState::Stopped => auto_restart || properties.stopped_before_exit(),
+            // The stop has outlasted `TimeoutStopSec=`, so systemd has killed the database.
+            ServiceState::Failed => {
+                properties.get("Result") == "timeout" && properties.stopped_before_exit()
+            }
+            _ => false,
+        },
+        // A unit also deactivates after a crash, a watchdog timeout or a failed start. It then has no job,
+        // or another result.
         is_stopping: properties.get("ActiveState") == "deactivating"
-            && !properties.get("Job").is_empty(),
+            && !properties.get("Job").is_empty()
+            && properties.get("Result") == "success",
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
         drift: unsafe_restart.or_else(changes),
@@ -677,6 +685,8 @@ mod tests {
             ("inactive", "on-failure", [2, 1, 3], false),
             ("inactive", "on-failure", [0, 0, 0], false),
             ("failed", "always", [1, 2, 3], false),
+            ("failed\nResult=timeout", "always", [1, 2, 3], true),
+            ("failed\nResult=timeout", "no", [2, 1, 3], false),
         ] {
             let text = format!(
                 "ActiveState={state}\nRestart={restart}\nInactiveExitTimestampMonotonic={start}\n\
@@ -689,11 +699,12 @@ mod tests {
     }
 
     #[test]
-    fn unit_is_stopping_only_while_it_has_a_job() {
+    fn unit_is_stopping_only_on_request() {
         for (text, is_stopping) in [
-            ("ActiveState=deactivating\nJob=12", true),
-            ("ActiveState=deactivating\nJob=", false),
-            ("ActiveState=activating\nJob=12", false),
+            ("ActiveState=deactivating\nJob=12\nResult=success", true),
+            ("ActiveState=deactivating\nJob=12\nResult=timeout", false),
+            ("ActiveState=deactivating\nJob=\nResult=success", false),
+            ("ActiveState=activating\nJob=12\nResult=success", false),
         ] {
             let properties = Properties::parse(text);
             let status = service_status("aegis.service", &properties, UnitProcesses::default());

@@ -281,6 +281,7 @@ impl Executor {
         // After a crash, PM2 restarts the path that it has in memory. After a reboot, it starts the path in
         // its saved list, which is what a move edits. Outside a plan, a crash and a reboot must start the
         // same file. The move is therefore skipped while PM2 still has the shared file's path in memory.
+        // The node still counts as moved, as `Sharer::has_moved` describes.
         let is_pm2 = matches!(needs.relocation, Some(Relocation::Pm2 { .. }));
         if is_pm2 && needs.starts_shared && !has_plan {
             return Ok(());

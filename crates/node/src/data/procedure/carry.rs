@@ -41,20 +41,26 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Some(memory))
     }
 
-    /// Whether a holder without a data directory has exited, and was empty at its last count.
+    /// Whether a holder without a data directory has exited, and its last count had no records that the
+    /// export lacks.
     ///
     /// That count is no evidence that a crash lost nothing. Clients may have written since, and Aegis
     /// cannot count the points of unregistered metrics.
     fn has_seemingly_empty_holder_exited(&self) -> bool {
-        let Some(holder) = self.records.carry().holder() else {
+        let carry = self.records.carry();
+        let layout = self.host.layout();
+        let Some(holder) = carry.holder() else {
             return false;
         };
         let running = self.host.run();
         let is_alive = running.is_some_and(|run| run.is_same_as(holder.run()));
-        // `volatile` are the models that had records at the last count. After an orderly stop, that count is
-        // final, and so leaves no doubt.
-        let seems_empty = holder.volatile().is_empty() && !holder.was_stopped_in_order();
-        self.host.layout().storage == Storage::Memory && seems_empty && !is_alive
+        // After an orderly stop, the last count is final, and so leaves no doubt.
+        if layout.storage != Storage::Memory || is_alive || holder.was_stopped_in_order() {
+            return false;
+        }
+        // `volatile` are the models that had records at the last count.
+        let is_exported = |model| carry.export().secrets > 0 && layout.in_memory.contains(model);
+        holder.volatile().iter().all(is_exported)
     }
 
     /// Notes the holder's exit together with its possible loss, so that the loss is reported once.

@@ -109,14 +109,16 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Reports that the new run cannot be compared with the last reading. If a crash has ended a run
-    /// that had records, nothing shows that they survived, so this also reports a possible loss.
+    /// that had records, and the database refuses the count, nothing shows that they survived. That is a
+    /// possible loss. A count that was only interrupted raises no alarm.
     fn report_failed_count(&mut self, why: DataError) {
         let had_records = self.records.crash_watch().is_some_and(|watch| {
             let held = watch.held();
             held.models.keys().any(|model| held.has_records(model))
         });
+        let is_refused = !why.is_interruption();
         let mut findings = vec![Finding::NotCompared(why)];
-        if had_records && self.host.has_crashed() == Some(true) {
+        if had_records && is_refused && self.host.has_crashed() == Some(true) {
             findings.push(Finding::Lost(LostData::uncounted()));
         }
         self.records.record_crash_findings(findings);
