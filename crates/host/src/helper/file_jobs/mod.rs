@@ -24,7 +24,7 @@ use aegis_updates_model::data::trial::Files;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::location::Location;
+pub(crate) use self::location::Location;
 pub(crate) use self::restore::REMOVED_FILE;
 use self::restore::{restore, selector};
 use super::other_files::{Links, Scope};

@@ -18,7 +18,7 @@ use aegis_updates_model::data::error::DataError;
 use rustix::process::geteuid;
 use tokio::process::Command;
 
-pub use self::confinement::Confinement;
+pub(crate) use self::confinement::Confinement;
 pub(crate) use self::memory::available_memory;
 
 /// Where the sandbox mounts a private tmpfs for the trial's binaries and logs. A trial must not run a
