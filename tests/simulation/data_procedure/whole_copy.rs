@@ -139,7 +139,11 @@ fn rollback_that_discards_writes_needs_exactly_the_consent_that_it_names() {
             }
             assert!(host.host.data.files["keys"].rows.contains_key(&99));
 
-            rollback.policy.accept_loss = needed;
+            // Until the rollback begins, another node's refusal can make the operator repeat it.
+            rollback.policy.accept_loss.clone_from(&needed);
+            host.rehearse(&rollback).unwrap();
+            assert_eq!(host.host.data.records.status().rollback_loses, needed);
+
             switch(host, checks, &rollback, Purpose::Rollback);
             serve(host, checks);
             let data = &host.host.data;

@@ -57,6 +57,9 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         task: &DataTask,
     ) -> Result<Prepared, Objection> {
+        // A passed rehearsal must leave an earlier refusal in place. Another node can still fail the plan,
+        // and the next suggested rollback must then accept the losses of both.
+        self.records.supersede_refusal(task);
         let Some(copy) = self.copy_to_restore(task).await? else {
             // There is nothing to restore or to compare, so drop any earlier restart. If that left the files
             // half restored, no repair is possible: `require_repair` lets this task through only if the
@@ -85,7 +88,6 @@ impl<H: DataHost> Step<'_, H> {
     /// which restores selected kinds of data (*models*), because the host does not know which of this
     /// database's files belong to which model.
     async fn copy_to_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
-        self.records.supersede_refusal(task);
         let copies = if task.is_rollback && task.policy.restore_copy.is_none() {
             self.host.copies().await?
         } else {
