@@ -122,6 +122,19 @@ fn copy_with_a_reported_loss_or_without_a_record_never_expires() {
 }
 
 #[test]
+fn copy_of_a_file_that_a_crash_has_torn_never_expires() {
+    with_host(DataConfig::default(), |host| {
+        run_plan(host, update_to("good"));
+        host.host.data.tear("keys");
+        crash(host);
+        complete(procedure::follow_up(host, FollowUp::InspectFiles)).unwrap();
+        assert_eq!(reported_losses(host)[0].model, "keys");
+        pass(host, 0, false);
+        assert_eq!(pass(host, COPY_KEPT_MS, false), "c-1");
+    });
+}
+
+#[test]
 fn whole_copy_stays_while_it_is_the_rollback_target() {
     for (later_plans, remaining) in [(0, "whole"), (1, ""), (2, "whole")] {
         with_host(DataConfig::default(), |host| {

@@ -170,6 +170,11 @@ fn check_torn_file(world: &mut World, case: &Case, model: &'static str) -> Resul
     let help = waits.iter().find(is_loss).map(|it| it.help.clone());
     let steps = help.into_iter().flatten();
     for step in steps.filter(|it| it.when.starts_with("to restore")) {
+        if step.when.contains("once the database is healthy") {
+            wait_until(world, "a healthy database", |it| {
+                it.members[case.victim].host.serves(it.now)
+            })?;
+        }
         type_command(world, &step.command)?;
         if step.command.contains("--restore-copy") && world.run_until(90_000, is_restored) {
             return Ok(());

@@ -158,6 +158,11 @@ const UNREAD_FILE: &[Detector] = &[single_run(
     "data_procedure::shortfalls::rollback_that_would_replace_a_new_unreadable_file_names_it",
     &[],
 )];
+const TORN_FILE: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::expiry::copy_of_a_file_that_a_crash_has_torn_never_expires",
+    &[],
+)];
 const EMPTIED_MODEL: &[Detector] = &[single_run(
     "simulation",
     "data_procedure::other_files::release_that_empties_an_unknown_model_is_refused",
@@ -371,7 +376,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("alarm-disables-rollback", LATE_FAILURES),
     caught_by("no-rollback-at-exit", LATE_FAILURES),
     caught_by("export-dropped-while-failing", LATE_FAILURES),
-    caught_by("crash-drops-copy", LATE_FAILURES),
+    caught_by("crash-drops-copy", TORN_FILE),
     caught_by("crash-counts-as-save", LATE_FAILURES),
     caught_by("rejoin-starts-old-binary", WITH_MEMBERS),
     caught_by("fence-never-ends", WITH_FENCE),
