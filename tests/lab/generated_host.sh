@@ -277,7 +277,8 @@ fill_disk() { # NODE SECONDS
     # Any larger disk is the one that the host shares with this machine.
     (($(df --output=size -B1 / | tail -n 1) <= 16 << 30))
     free=$(df --output=avail -B1 / | tail -n 1)
-    fallocate -l $((free - (64 << 20))) $filler
+    # This only saves time. It fails if XFS or another writer takes more than the margin.
+    fallocate -l $((free - (64 << 20))) $filler || true
     cat /dev/zero >> $filler || true
     systemctl kill --kill-whom=main --signal=KILL "$(daemon_of "$1")" || true
     while ((SECONDS < end)); do cat /dev/zero >> $filler || sleep 0.2; done

@@ -9,6 +9,14 @@ allow_controller() {
     # The hosts have no package mirror, so the script's `apt-get` finds nothing to upgrade.
     mkdir /etc/apt/no-sources
     printf '%s\n' 'Dir::Etc::SourceList "/dev/null";' 'Dir::Etc::SourceParts "/etc/apt/no-sources";' > /etc/apt/apt.conf.d/lab
+    delay_boot
+}
+
+# A lab host can reboot between two of a client's writes, and would then miss none.
+delay_boot() {
+    printf '%s\n' '[Unit]' "Before=aegis-$HOSTNAME.service" '[Service]' Type=oneshot 'ExecStart=/bin/sleep 4' \
+        '[Install]' WantedBy=multi-user.target > /etc/systemd/system/slow-boot.service
+    systemctl enable --quiet slow-boot
 }
 
 # Clients
