@@ -304,7 +304,8 @@ fn rare_cases_pass() {
     let late: crate::Simulate = simulate;
     crate::assert_rare_seeds(&[
         (late, 51, "a rollback restores a torn file"),
-        (late, 48, "the printed rollback is refused twice"),
+        (late, 210, "the printed rollback is refused twice"),
+        (late, 1229, "a client empties the vault before its crash"),
     ]);
 }
 

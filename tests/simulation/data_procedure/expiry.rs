@@ -125,8 +125,8 @@ fn copy_with_a_reported_loss_or_without_a_record_never_expires() {
 fn copy_of_a_file_that_a_crash_has_torn_never_expires() {
     with_host(DataConfig::default(), |host| {
         run_plan(host, update_to("good"));
+        host.host.model.running = None;
         host.host.data.tear("keys");
-        crash(host);
         complete(procedure::follow_up(host, FollowUp::InspectFiles)).unwrap();
         assert_eq!(reported_losses(host)[0].model, "keys");
         pass(host, 0, false);

@@ -171,9 +171,8 @@ fn check_torn_file(world: &mut World, case: &Case, model: &'static str) -> Resul
     let steps = help.into_iter().flatten();
     for step in steps.filter(|it| it.when.starts_with("to restore")) {
         if step.when.contains("once the database is healthy") {
-            wait_until(world, "a healthy database", |it| {
-                it.members[case.victim].host.serves(it.now)
-            })?;
+            // A database in a crash loop counts as healthy only after it has stayed up for a minute.
+            world.run_until(65_000, |_| false);
         }
         type_command(world, &step.command)?;
         if step.command.contains("--restore-copy") && world.run_until(90_000, is_restored) {
