@@ -81,7 +81,7 @@ pub struct NodeState {
     pub doing: String,
     /// Whether the node is healthy and in rotation, and in no step of a plan.
     pub is_serving: bool,
-    /// Whether the present leader has yet to receive the host's first report.
+    /// Whether the present leader has yet to receive the host's first report, and that is not overdue.
     pub awaits_report: bool,
     /// Whether the database is unhealthy or not serving, without a plan's step that explains it.
     pub is_failing: bool,

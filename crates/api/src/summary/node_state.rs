@@ -3,6 +3,7 @@
 use aegis_updates_cluster::advice::wait_reasons;
 use aegis_updates_cluster::state_machine::restart::version_of;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::fleet::problem::ProblemKind;
 use aegis_updates_model::plans::progress;
 
@@ -22,8 +23,10 @@ impl NodeState {
         let activity = plan_activity(node, state).map(|(doing, for_ms)| (doing.to_owned(), for_ms));
         let has_plan_step = activity.is_some();
         let (doing, for_ms) = activity.unwrap_or_else(|| health_activity(node, hosts, state));
+        let is_unhealthy_in_step =
+            is_unhealthy_before_drain(node, state) || is_unhealthy_in_soak(node, hosts, state);
         let is_failing = match has_plan_step {
-            true => is_unhealthy_before_drain(node, state),
+            true => is_unhealthy_in_step,
             false => doing == UNHEALTHY || doing.starts_with(NOT_SERVING),
         };
         let is_serving = doing == SERVING;
@@ -31,7 +34,7 @@ impl NodeState {
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
         let doing = match soak_problem(node, hosts, state) {
             Some(problem) => format!("serving, but {}", problem.summary()),
-            None if is_unhealthy_before_drain(node, state) => format!("unhealthy; {doing}"),
+            None if is_unhealthy_in_step => format!("unhealthy; {doing}"),
             None => doing,
         };
         // An unresponsive database reports no version, so fall back to the version of its binary.
@@ -127,6 +130,22 @@ fn is_unhealthy_before_drain(node: &Node, state: &State) -> bool {
     is_undisrupted && node.reachable && node.healthy == Some(false)
 }
 
+/// Whether the database fails its probes in the soak. A probe that gave no verdict does not count.
+fn is_unhealthy_in_soak(node: &Node, hosts: &Hosts, state: &State) -> bool {
+    let plan = state.active_plan_of(&node.node);
+    let status = plan
+        .and_then(|plan| plan.nodes.get(&node.node))
+        .map(|progress| &progress.status);
+    let is_soaking = matches!(
+        status,
+        Some(progress::Status::Updating {
+            step: Some(progress::Step::Soaking)
+        })
+    );
+    let unhealthy_for_ms = hosts.get(&node.node).and_then(|host| host.unhealthy_for_ms);
+    is_soaking && node.healthy == Some(false) && unhealthy_for_ms.is_some()
+}
+
 /// Returns the problem that the host reports while the node soaks, such as a failing check.
 fn soak_problem<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a ProblemKind> {
     let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
@@ -155,12 +174,16 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (String, Option
         None => {}
     }
     let unreachable_for = host.and_then(|host| host.silent_for_ms);
+    // A new leader never receives a report from a host that died before the election.
+    let has_reported = state
+        .nodes
+        .get(&node.node)
+        .is_some_and(|it| it.sequence > 0);
+    let is_report_due = unreachable_for.is_some_and(|ms| !has_reported || ms <= HEALTH_AGE_MAX.0);
     // `healthy` is `None` without a recent report from the daemon.
     let (doing, for_ms) = match node.healthy {
         None if node.marked_down.is_some() => ("marked down", unreachable_for),
-        None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
-            (NO_REPORT, None)
-        }
+        None if host.and_then(|host| host.age_ms).is_none() && is_report_due => (NO_REPORT, None),
         None if host.is_some_and(|host| host.is_connected) => ("no recent report", unreachable_for),
         None => return (with_probe("daemon unreachable"), unreachable_for),
         // The leader measures no duration for a probe that gave no verdict.

@@ -355,6 +355,66 @@ fn soak_counts_down_only_until_a_crash() {
     assert_eq!(soak_left_ms(1), None);
 }
 
+/// Summarizes the first node after `change` has edited its progress in an active plan, and its host.
+fn first_node_in_plan(
+    change: impl Fn(&mut progress::Progress, &mut HostView),
+) -> aegis_updates_api::summary::NodeState {
+    let world = rolled_back();
+    let leader = world.log.leader.unwrap();
+    let mut state = world.member(leader).state.clone();
+    let hosts = world.view(leader).hosts.into_iter();
+    let mut hosts: aegis_updates_api::nodes::Hosts =
+        hosts.map(|(name, host)| (name, host.into())).collect();
+    let mut plan = state.plans.values().next_back().unwrap().clone();
+    plan.status = plan::Status::InProgress;
+    let name = plan.nodes.keys().next().unwrap().clone();
+    change(
+        plan.nodes.get_mut(&name).unwrap(),
+        hosts.get_mut(&name).unwrap(),
+    );
+    state.plans.insert(plan);
+    let inputs = SummaryInputs {
+        cluster: "c".to_owned(),
+        hosts,
+        waits: Vec::new(),
+        has_leader: true,
+        peer_error: None,
+        wall_ms: state.head.clock.wall_ms,
+    };
+    let read = StateRead {
+        state: Arc::new(state),
+        stale_ms: None,
+    };
+    Summary::new(&read, inputs).nodes.remove(0)
+}
+
+#[test]
+fn unhealthy_node_in_its_soak_is_failing() {
+    let node = first_node_in_plan(|node, host| {
+        let step = Some(progress::Step::Soaking);
+        node.status = progress::Status::Updating { step };
+        let sample = host.sample.as_mut().unwrap();
+        sample.healthy = false;
+        sample.remarks.problem_kind = None;
+        host.unhealthy_for_ms = Some(2_000);
+    });
+    assert_eq!(node.doing, "unhealthy; soaking");
+    assert!(node.is_failing);
+}
+
+#[test]
+fn overdue_first_report_to_a_new_leader_is_unreachable() {
+    for (ms, expected) in [(1_000, "no report yet"), (4_000, "daemon unreachable")] {
+        let node = first_node_in_plan(|_, host| {
+            *host = HostView {
+                silent_for_ms: Some(ms),
+                ..HostView::default()
+            };
+        });
+        assert_eq!(node.doing, expected);
+    }
+}
+
 #[test]
 fn attention_screen_shows_what_follows_its_headline() {
     let mut summary = summary(&mixed(), true);
