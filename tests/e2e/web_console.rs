@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::support::browser::Browser;
@@ -127,7 +128,7 @@ const FIND_WRONG_DIGESTS: &str = "import('/sha256.js').then(async ({ sha256 }) =
 #[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
 async fn console_uploads_a_release_and_rolls_it() {
     let browser = Browser::start().await;
-    let cluster = stage::cluster().await;
+    let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let token = create_token(&cluster, "alice", &["--role", "operator"]).await;
     let (binary, archive) = (
@@ -144,9 +145,9 @@ async fn console_uploads_a_release_and_rolls_it() {
         .current_dir(cluster.directory());
     assert!(tar.status().await.unwrap().success());
 
-    browser
-        .sign_in(&cluster.hosts[0].ports.api.address(), &token)
-        .await;
+    let leader = cluster.wait_for_leader().await;
+    let follower = cluster.host(&cluster.others(&leader)[0]).unwrap();
+    browser.sign_in(&follower.ports.api.address(), &token).await;
     browser.wait_for_text("New roll").await;
     assert_eq!(browser.evaluate(FIND_WRONG_DIGESTS).await.to_string(), "[]");
     follow_link(&browser, "#roll", "Upload a binary").await;
@@ -166,6 +167,12 @@ async fn console_uploads_a_release_and_rolls_it() {
     .await;
     browser.click("Preview").await;
     browser.wait_for_text(&release.sha256).await;
+    // The cluster has recorded the upload, so the version alone selects it.
+    browser
+        .evaluate("document.getElementById('roll-file').value = ''")
+        .await;
+    browser.click("Preview").await;
+    browser.wait_for_text("an earlier upload").await;
     browser
         .type_into("roll-file", archive.to_str().unwrap())
         .await;
@@ -185,6 +192,36 @@ async fn console_uploads_a_release_and_rolls_it() {
         },
     )
     .await;
+
+    // The next leader never receives a report from this host.
+    cluster.kill_daemon(&leader).await;
+    wait_for_unreachable_mark(&browser, &leader).await;
+}
+
+async fn wait_for_unreachable_mark(browser: &Browser, node: &str) {
+    let is_marked = format!("!!document.querySelector('.unreachable a[href=\"#node/{node}\"]')");
+    wait_until(Duration::from_secs(60), "the node is marked", async || {
+        browser.evaluate(&is_marked).await == true
+    })
+    .await;
+}
+
+/// Restarts the daemon of `n1` with TLS, and returns the URL of its page.
+async fn enable_tls(cluster: &mut Cluster) -> String {
+    cluster.stop_daemon("n1").await;
+    let host = cluster.host("n1").unwrap();
+    let address = host.ports.api.address();
+    let config = std::fs::read_to_string(host.config_path()).unwrap();
+    std::fs::write(host.config_path(), config + "\n[tls]\n").unwrap();
+    cluster.start_daemon("n1").unwrap();
+    wait_until(stage::WAIT_TIMEOUT, "n1 is back", async || {
+        stage::run_cli(cluster, "n1", &["status", "--check"])
+            .await
+            .status
+            .success()
+    })
+    .await;
+    format!("https://{address}")
 }
 
 /// Adds data findings to the plans that the page reads: one on every node, and one only on n2.
@@ -209,12 +246,21 @@ async fn console_shows_a_failure_findings_and_a_dead_host() {
     let flags = ["--skip-rehearsal", "--verify-deadline", "8s"];
     assert_eq!(roll(&cluster, &crashing, &flags).await, Some(11));
 
-    let address = cluster.hosts[0].ports.api.address();
+    let address = enable_tls(&mut cluster).await;
     browser.sign_in(&address, &token).await;
     for expected in ["Node\tZone\tVersion\tStatus", "\teast\t", " leader\t"] {
         browser.wait_for_text(expected).await;
     }
     browser.wait_for_text("node logs").await;
+    browser
+        .wait_for_text("That build of 1.1.0 is quarantined")
+        .await;
+    let overview = read_text(&browser, "#page").await;
+    assert!(
+        overview.contains("release unquarantine 1.1.0"),
+        "{overview}"
+    );
+    assert!(!overview.contains('`'), "{overview}");
     browser.evaluate(ADD_FINDINGS).await;
     follow_link(&browser, "#p-1", "Data on n2").await;
     let details = read_text(&browser, "#detail").await;
@@ -227,9 +273,9 @@ async fn console_shows_a_failure_findings_and_a_dead_host() {
 
     cluster.kill_daemon("n3").await;
     follow_link(&browser, "#", "1 unknown").await;
-    let is_marked = "!!document.querySelector('.unreachable a[href=\"#node/n3\"]')";
-    wait_until(Duration::from_secs(60), "n3 is marked", async || {
-        browser.evaluate(is_marked).await == true
-    })
-    .await;
+    wait_for_unreachable_mark(&browser, "n3").await;
+
+    // Signing out is a write, which needs the secure cookie and a matching origin.
+    browser.click("Sign out").await;
+    browser.wait_for_text("Sign in").await;
 }

@@ -1,11 +1,23 @@
 //! Tests the web page in a real browser, against three real daemons. An operator signs in, sees a
 //! plan for a roll wait for approval, pauses the roll, rolls it back and signs out.
+//! A review and a loss come from an in-process member, whose hosts the test simulates.
 
+use std::time::Duration;
+
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::data::status::{LossCause, LostData};
+use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::in_process::fixtures::{healthy_database, secret_of};
+use aegis_updates_testbed::in_process::rig::Rig;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{run_cli, run_cli_ok};
 use aegis_updates_testbed::support::browser::Browser;
+use aegis_updates_testbed::support::wait::wait_until;
+use rustix::process::Signal;
 
 /// Creates a token and returns its secret.
 pub async fn create_token(cluster: &Cluster, id: &str, extra_flags: &[&str]) -> String {
@@ -85,6 +97,24 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice_token: 
     run_cli_ok(cluster, "n1", &["--yes", "plan", "execute", "p-1"]).await;
 }
 
+/// Freezes the page's daemon while the operator confirms a rollback, and then lets it continue.
+async fn attempt_rollback_on_hung_daemon(cluster: &Cluster, browser: &Browser) {
+    let daemon = cluster.hosts[1].daemon_pid().unwrap();
+    browser.click("Roll back to").await;
+    stage::signal(daemon, Signal::STOP);
+    browser.confirm("never sent").await;
+    browser.wait_for_text("was not carried out").await;
+    browser.wait_for_text("UNKNOWN").await;
+    let is_withdrawn =
+        "document.title.startsWith('UNKNOWN') && !document.querySelector('#acts button')";
+    assert_eq!(browser.evaluate(is_withdrawn).await, true);
+
+    stage::signal(daemon, Signal::CONT);
+    browser.wait_for_text("ATTENTION").await;
+    browser.wait_for_text("3 of 3 nodes in rotation").await;
+    browser.click("Dismiss").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
 async fn web_page_pauses_and_rolls_back_a_roll() {
@@ -108,7 +138,7 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
     assert_eq!(browser.evaluate(uses_event_stream).await, true);
     // There is nothing to roll back until a node has been updated.
     browser.wait_for_text("soaking for another").await;
-    browser.confirm_action("Pause", "clients complain").await;
+    browser.confirm_action("Pause", "clients\ncomplain").await;
     browser.wait_for_text("ATTENTION").await;
     // The page and the CLI each show the reason for the pause exactly once.
     let page_text = browser
@@ -119,6 +149,7 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
     for text in [page_text, String::from_utf8(explained).unwrap()] {
         assert_eq!(text.matches("clients complain").count(), 1, "{text}");
     }
+    attempt_rollback_on_hung_daemon(&cluster, &browser).await;
     browser
         .confirm_action("Roll back to", "it is slower — back")
         .await;
@@ -131,4 +162,70 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
     let journal = String::from_utf8_lossy(&journal.stdout).into_owned();
     assert!(journal.contains("clients complain"), "{journal}");
     assert!(journal.contains("it is slower — back"), "{journal}");
+    assert!(!journal.contains("never sent"), "{journal}");
+}
+
+async fn review_and_acknowledge(rig: &Rig, browser: &Browser) {
+    browser.sign_in(&rig.api, &secret_of(Role::Operator)).await;
+    browser.wait_for_text("a rollback would lose data").await;
+    browser.wait_for_text("Cancel the plan").await;
+    browser.confirm_action("Resume", "we have a backup").await;
+    browser.wait_for_text("UPDATING").await;
+
+    let loss = LostData::new("vault", Some(2), LossCause::Restart);
+    let report = Report::Noticed(Notice::DataLost(loss));
+    rig.commit_report(2, healthy_database(), report).await;
+    browser.wait_for_text("node-2 lost data").await;
+    browser
+        .confirm_action("Acknowledge the loss on node-2", "entered again")
+        .await;
+    let is_acknowledged = async || rig.node(2).losses.is_empty();
+    wait_until(
+        stage::WAIT_TIMEOUT,
+        "the loss is acknowledged",
+        is_acknowledged,
+    )
+    .await;
+
+    // A sign-in in another tab replaces the session cookie in the same way.
+    let token = secret_of(Role::Viewer);
+    let options = format!("{{ method: 'POST', headers: {{ authorization: 'Bearer {token}' }} }}");
+    let sign_in = format!("fetch('/api/v1/updates/session', {options}).then((it) => it.status)");
+    assert_eq!(browser.evaluate(&sign_in).await, 200);
+    browser.wait_for_text("(viewer)").await;
+    let has_no_actions = async || {
+        browser
+            .evaluate("!document.querySelector('#acts button')")
+            .await
+            == true
+    };
+    wait_until(
+        stage::WAIT_TIMEOUT,
+        "the actions are removed",
+        has_no_actions,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
+async fn web_page_resumes_a_review_and_acknowledges_a_loss() {
+    let browser = Browser::start().await;
+    let rig = Rig::running().await;
+    let risk = Risk::RollbackLoss;
+    let finding = NodeFinding::new(FindingKind::NeedsReview { risk }, "the format changes");
+    rig.commit_report(2, healthy_database(), Report::data(vec![finding], false))
+        .await;
+    rig.stage().await;
+    let keep_reporting = async {
+        loop {
+            rig.send_health_samples();
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    };
+    tokio::select! {
+        () = keep_reporting => {}
+        () = review_and_acknowledge(&rig, &browser) => {}
+    }
+    rig.shutdown().await;
 }

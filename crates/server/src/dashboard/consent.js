@@ -39,6 +39,15 @@ function rollHelp({ version, binary_url: url, sha256, strategy }, consent) {
 }
 
 /**
+ * @param {RollRequest & {nodes?: string[]}} request
+ * @returns {Help} The command for the form's request, to which an operator can add the flags that advice names.
+ */
+export function terminalHelp(request) {
+  const { command } = rollHelp(request, { nodes: request.nodes ?? [], accept_loss: [], skip_rehearsal: false });
+  return { when: "to roll it in a terminal, where you can add flags", command };
+}
+
+/**
  * Returns one command for each group of nodes. The nodes that need no consent come first, so that they
  * try the release with every check before any data is lost.
  * @param {RollRequest} request

@@ -44,11 +44,13 @@ export const FAILURE_POLICIES = {
  * @type {{plan: ?string, cursor: ?string, records: JournalRecord[]}}
  */
 let journal = { plan: null, cursor: null, records: [] };
+/** @type {Map<string, Plan>} The newest completed rollback of each plan, among the plans read so far. */
+const rollbacks = new Map();
 
 /** @type {(text: string, href: string) => HTMLElement} */
 const link = (text, href) => element("a", { href }, text);
 /** @type {(text: string, className: string) => HTMLElement} */
-const span = (text, className) => element("span", { className }, text);
+const span = (text, className) => element("span", { className }, ...withCode(text));
 /** @type {(time: ?string) => string} */
 const formatTime = (time) => (time ? new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }) : "");
 /** @type {(status: string) => string} */
@@ -65,7 +67,8 @@ const describeLoss = ({ model, records, cause }) =>
  */
 export function definitionList(entries) {
   const present = entries.filter(([, value]) => value);
-  return element("dl", {}, ...present.flatMap(([term, value]) => [element("dt", {}, term), element("dd", {}, value)]));
+  return element("dl", {}, ...present.flatMap(([term, value]) =>
+    [element("dt", {}, term), element("dd", {}, ...(value instanceof Node ? [value] : withCode(value)))]));
 }
 
 /**
@@ -139,7 +142,7 @@ function rollbackEntries(plan, newest) {
     update?.gives_up_writes_on.length && `Data written to ${few(update.gives_up_writes_on)} since the update would be lost.`,
     update?.back_to_revoked && `That release is revoked (${update.back_to_revoked}).`,
   ].filter(Boolean).join(" ");
-  const rollback = update?.taken_back_by;
+  const rollback = update?.taken_back_by ?? rollbacks.get(plan.id)?.id;
   return [
     ["Previous version", target ? null : previous((node) => node.status === "Updated")],
     [hasStoppedEarly(plan) ? "Left at" : "Rolled back to", previous((node) => node.status === "RolledBack")],
@@ -160,6 +163,11 @@ function hasStoppedEarly({ status, turned_for: cause, nodes }) {
 /** @param {Plan} plan */
 function statusBadge(plan) {
   if (plan.outcome.endsWith("_with_loss")) return span(`${STATUSES[plan.status][0]} with a loss`, "badge bad");
+  const rollback = plan.status === "Completed" && rollbacks.get(plan.id);
+  if (rollback) {
+    const isUndone = ({ node, status }) => status !== "Updated" || rollback.nodes.some((it) => it.node === node && it.status !== "Skipped");
+    return span(`${plan.nodes.every(isUndone) ? "Rolled back" : "Partly rolled back"} by ${rollback.id}`, "badge warn");
+  }
   const [label, tone] = hasStoppedEarly(plan) ? ["Stopped", "warn"] : STATUSES[plan.status] ?? [plan.status, ""];
   return span(label, `badge ${tone}`);
 }
@@ -171,12 +179,31 @@ function planTitle(plan) {
   return `${plan.data_policy?.rehearse_only ? "Rehearsal of" : "Update to"} ${plan.version}`;
 }
 
+/** @type {(id: string) => number} */
+const planNumber = (id) => Number(id.slice("p-".length));
+
+/**
+ * Reads one page of plans, and remembers the rollbacks among them.
+ * @param {string} [cursor] Reads only the plans that are older than this plan ID.
+ */
+async function readPlans(cursor) {
+  const page = await read(`/plans?limit=${PLANS_PER_PAGE}${cursor ? `&cursor=${cursor}` : ""}`);
+  for (const plan of page.plans.filter((it) => it.takes_back && it.status === "Completed")) {
+    const known = rollbacks.get(plan.takes_back);
+    if (!known || planNumber(known.id) < planNumber(plan.id)) rollbacks.set(plan.takes_back, plan);
+  }
+  return page;
+}
+
+/** @type {(id: string) => Promise<object>} A plan does not name its rollback, so this searches the page that follows it. */
+const findRollbacksFrom = (id) => readPlans(`p-${planNumber(id) + PLANS_PER_PAGE}`);
+
 /**
  * @param {string} [cursor] Lists only the plans that are older than this plan ID.
  * @returns {Promise<Node[]>}
  */
 async function historyView(cursor) {
-  const page = await read(`/plans?limit=${PLANS_PER_PAGE}${cursor ? `&cursor=${cursor}` : ""}`);
+  const [page] = await Promise.all([readPlans(cursor), cursor && findRollbacksFrom(cursor)]);
   const rows = page.plans.map((/** @type {Plan} */ plan) => {
     const facts = [plan.id, formatTime(plan.created_at), person(plan.creator), plan.took_ms && formatDuration(plan.took_ms)];
     return element("li", {}, element("a", { href: `#${plan.id}` },
@@ -268,7 +295,8 @@ function planLog(plan, records) {
 async function planView(id, summary) {
   /** @type {{plan: Plan}} */
   const { plan } = await read(`/plans/${id}`);
-  const isLoaded = await loadJournal(id);
+  const mayBeRolledBack = plan.kind === "update" && plan.ended_at;
+  const [isLoaded] = await Promise.all([loadJournal(id), mayBeRolledBack && findRollbacksFrom(id)]);
   return [
     element("h2", {}, `${plan.id}: ${planTitle(plan)} `, statusBadge(plan)),
     ...reasons(plan),
@@ -328,7 +356,7 @@ async function nodeLog(name) {
  * @returns {Promise<Node[]>}
  */
 async function nodeView(name) {
-  const [{ node }, { plans }] = await Promise.all([read(`/nodes/${name}`), read(`/plans?limit=${PLANS_PER_PAGE}`)]);
+  const [{ node }, { plans }] = await Promise.all([read(`/nodes/${name}`), readPlans()]);
   const isThisNode = (/** @type {PlanNode} */ entry) => entry.node === name;
   /** @type {Plan | undefined} */
   const plan = plans.find(({ kind, nodes }) => kind === "update" && nodes.some(isThisNode));
@@ -374,8 +402,8 @@ async function showSelectedView(summary) {
   const { hash } = location;
   const [pattern, routeTab, build] = ROUTES.find(([candidate]) => candidate.test(hash)) ?? [];
   const content = await build?.(pattern.exec(hash)[1], summary).catch((error) => {
-    // The polling loop handles expired sessions, rate limits and outages.
-    if (!(error instanceof Refused && [400, 404].includes(error.status))) throw error;
+    // The polling loop handles expired sessions and rate limits.
+    if (!(error instanceof Refused) || [401, 429].includes(error.status)) throw error;
     const message = line("");
     complain(message, error);
     return [message];

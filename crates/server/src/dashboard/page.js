@@ -7,6 +7,15 @@ const SOON = 2000, LATER = 5000, SHARED = 1000;
 const NODES_SHOWN = 15, DONE_SHOWN = 4, WAITS_SHOWN = 6;
 // How long the zones and the leader of a large cluster are cached. Its node list is expensive to read.
 const MEMBERS_MAX_AGE = 15000;
+// A write, or a read of the release repository, can wait for a download.
+const READ_TIMEOUT = 8000, SLOW_TIMEOUT = 90000;
+// An older summary is not shown as live, whatever delays the next one.
+const SUMMARY_MAX_AGE = 15000;
+// The API's remedies for these error codes name flags of the CLI.
+const REMEDIES = {
+  unauthorized: "sign in again",
+  unknown_release: "upload the release, enter its URL, or choose a suggested version",
+};
 const WORDS = {
   ok: "OK", updating: "UPDATING", restarting: "RESTARTING", maintenance: "MAINTENANCE", going_back: "GOING BACK",
   attention: "ATTENTION", starting: "STARTING", no_quorum: "NO QUORUM",
@@ -26,6 +35,9 @@ const COLOURS = { ok: "good", going_back: "warn", attention: "bad", no_quorum: "
 const AWAY = ["Draining", "Drained", "Flushing", "BackingUp", "Swapping", "Restarting", "Verifying", "Rejoining"];
 
 let role = null;
+/** @type {?number} When the summary on screen arrived, by the wall clock, which also advances during a suspend. */
+let summaryAt = null;
+let areReleasesLoading = false;
 /** @type {((summary: object) => Promise<void>)[]} The views of other modules, refreshed on every poll. */
 const views = [];
 let showsAll = false;
@@ -50,18 +62,20 @@ class Refused extends Error {
     super(body.error ?? `status ${status}`);
     this.status = status;
     this.code = body.code;
-    this.remedy = body.remedy;
+    this.remedy = REMEDIES[body.code] ?? body.remedy;
   }
 }
 
-async function ask(method, path, { body, reason, token } = {}) {
+async function ask(method, path, { body, reason, token, timeout = method === "GET" ? READ_TIMEOUT : SLOW_TIMEOUT } = {}) {
   const headers = { "x-aegis-updates": "page", "cache-control": "max-age=1" };
   if (token) headers.authorization = `Bearer ${token}`;
   if (body) headers["content-type"] = "application/json";
-  // Headers carry bytes: these are the reason's in UTF-8.
-  if (reason) headers["x-reason"] = String.fromCharCode(...new TextEncoder().encode(reason));
-  const answer = await fetch(API + path, { method, headers, body: body && JSON.stringify(body), cache: "no-store" });
-  const told = await answer.json().catch(() => ({}));
+  // Headers carry bytes: these are the reason's in UTF-8. A header cannot contain a line break or another control character.
+  if (reason) headers["x-reason"] = String.fromCharCode(...new TextEncoder().encode(reason.replace(/\p{Cc}+/gu, " ")));
+  const fail = () => { throw new Refused(undefined, { error: "this daemon did not respond" }); };
+  const signal = AbortSignal.timeout(timeout);
+  const answer = await fetch(API + path, { method, headers, body: body && JSON.stringify(body), cache: "no-store", signal }).catch(fail);
+  const told = await answer.json().catch(() => (answer.ok ? fail() : {}));
   if (!answer.ok) throw new Refused(answer.status, told);
   return told;
 }
@@ -100,7 +114,7 @@ function element(name, properties = {}, ...children) {
   return made;
 }
 
-const line = (textContent, className = "") => element("p", { textContent, className });
+const line = (text, className = "") => element("p", { className }, ...withCode(text));
 
 // What has not changed stays, and with it a selection, the focus, and a click that is under way.
 function fill(parent, children) {
@@ -109,8 +123,9 @@ function fill(parent, children) {
   if (!isSame) parent.replaceChildren(...children);
 }
 
-/** @type {(message: string) => (string | Node)[]} Formats the commands and settings that a message marks with backticks. */
-const withCode = (message) => message.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part));
+/** @type {(message: string) => Node[]} Formats the commands and settings that a message marks with backticks. */
+const withCode = (message) => message.split(/`([^`]+)`/)
+  .flatMap((part, index) => (index % 2 ? element("code", {}, part) : part ? new Text(part) : []));
 
 /** @type {(owner: object, field?: string) => string} Returns a text field in words, even if it is a code. */
 const causeOf = (owner, field = "detail") => owner[`${field}_parts`]?.cause ?? owner[field] ?? "";
@@ -134,12 +149,13 @@ function command(help) {
     copy.textContent = "Copied";
   });
   return element("p", { className: "help" },
-    element("span", { textContent: `${capital(help.when)}:` }), element("code", { textContent: help.command }), copy);
+    element("span", {}, ...withCode(`${capital(help.when)}:`)), element("code", { textContent: help.command }), copy);
 }
 
 function showWaits({ verdict, waits }) {
   const shown = waits.filter((wait) => wait.code !== "not_approved"
-    && (wait.kind !== "passing" || wait.left_ms != null || wait.code === "clients_shut_out"));
+    && (wait.kind !== "passing" || wait.left_ms != null || ["clients_shut_out", "unhealthy_in_rollback"].includes(wait.code)
+      || (verdict === "attention" && wait.code.startsWith("gate_"))));
   const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     // The headline says the first one already.
     const said = verdict === "attention" && number === 0
@@ -288,7 +304,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
         ...(isLeader ? [" ", element("span", { className: "badge", title: "The Raft leader of the daemons" }, "leader")] : [])),
       element("td", { className: "zone", textContent: (member && zoneOf(member)) ?? "" }),
       element("td", { className: "version", textContent: node.version ?? "-" }),
-      element("td", { className: "doing", textContent: node.doing + long }));
+      element("td", { className: "doing" }, ...withCode(node.doing + long)));
     if (node.version && node.version !== common) {
       // Mixed versions are expected during a roll, so the mark is then neutral.
       const mark = { className: isRolling ? "badge" : "badge warn", title: `The most common version is ${common}` };
@@ -311,19 +327,39 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
   $("served").textContent = count(null) ? `At least ${served}; ${count(null)} unknown` : served;
 }
 
+/** Runs an action. If it fails, reports whether it took effect, in words that stay true after the daemon is back. */
+async function perform(name, act) {
+  $("denied").hidden = true;
+  let isSent = false;
+  try {
+    // A hung daemon would execute the request whenever it recovers, so send none unless it responds.
+    await ask("GET", "/whoami");
+    isSent = true;
+    await act();
+  } catch (error) {
+    // The sign-in form explains an ended session.
+    if (error.status === 401 && name === "Sign out") return;
+    const isRejected = error.status < 500 || (error.code && error.code !== "outcome_unknown");
+    const outcome = isSent && !isRejected ? "may not have been carried out. Check the journal before you retry" : "was not carried out";
+    complain($("denied"), error);
+    $("denied").prepend(`${new Date().toLocaleTimeString()}: “${name}” ${outcome}. `);
+    $("denied").append(" ", element("button", { className: "quiet", onclick: () => { $("denied").hidden = true; } }, "Dismiss"));
+  }
+}
+
 function button(text, plan, title, effect, act) {
   const made = element("button", { textContent: text, className: "act", title: `${plan}: ${effect}` });
   made.addEventListener("click", () => {
     const dialog = $("ask");
     dialog.querySelector("h2").textContent = title;
-    $("effect").textContent = effect;
+    fill($("effect"), withCode(effect));
     $("reason").value = "";
     dialog.querySelector("[value=yes]").textContent = text;
     dialog.returnValue = "";
     dialog.onclose = async () => {
       if (dialog.returnValue !== "yes") return;
-      $("denied").hidden = true;
-      await act($("reason").value.trim()).catch((error) => complain($("denied"), error));
+      const reason = $("reason").value.trim();
+      await perform(text, () => act(reason));
       lapIn(SHARED);
     };
     dialog.showModal();
@@ -374,8 +410,19 @@ function showActs(summary) {
   fill($("acts"), canAct ? acts : []);
 }
 
+/** Reports the quarantine of the update's release, unless a wait already offers to lift it. */
+function quarantineNotice(update, waits) {
+  const lift = `aegis-updates release unquarantine ${update.quarantine_sha256 ?? update.to} --reason TEXT`;
+  if (!update.in_quarantine || waits.some((wait) => wait.help.some((help) => help.command === lift))) return [];
+  return [
+    line(`That build of ${update.to} is quarantined.`),
+    command({ when: "to allow it to be rolled again", command: lift }),
+    command({ when: "then, to roll it in a terminal, where you can add flags", command: `aegis-updates roll ${update.to}` }),
+  ];
+}
+
 // An update that did not stay must not look like a quiet day, however well the nodes are now.
-function showLast({ newest_update: update, not_begun: tried, verdict, progress }) {
+function showLast({ newest_update: update, not_begun: tried, verdict, progress, waits }) {
   const parts = [];
   const tell = (plan, what, owner, field, isSetback) => parts.push(
     element("p", {}, element(isSetback ? "strong" : "span", { textContent: what }), " ",
@@ -391,9 +438,12 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
       : update.stopped_early ? "stopped at its first node" : "was rolled back";
     const end = update.taken_back_by ? undone : ends[update.status];
     const what = end ? `The update to ${update.to} ${end} ${ago(update)}.`
-      : `Last update: ${update.from} → ${update.to}, ${ago(update)}, by ${update.by}.`;
+      : `Last update: ${update.from} → ${update.to}, ${ago(update)}, by ${update.by}${update.past_no_return ? " (irreversible)" : ""}.`;
     tell(update.taken_back_by ?? update.plan, what, update, "detail", Boolean(end));
   }
+  if (["ok", "attention"].includes(verdict) && update?.ended_ms_ago != null) parts.push(...quarantineNotice(update, waits));
+  const isRollingBack = verdict === "going_back" && update?.detail && [update.plan, update.taken_back_by].includes(progress?.plan);
+  if (isRollingBack) parts.push(line(`Reason: ${update.detail}.`));
   fill($("last"), parts);
 }
 
@@ -403,6 +453,8 @@ function showHeader(summary) {
   // A plan tolerates an unreachable host for a while before the verdict changes.
   const lost = ["updating", "restarting", "going_back"].includes(verdict)
     ? nodes.filter((node) => isUnreachable(node.node) && !node.marked_down).map((node) => node.node) : [];
+  summaryAt = Date.now();
+  $("page").classList.remove("outdated");
   document.querySelector("header").className = lost.length ? "warn" : COLOURS[verdict] ?? "";
   document.title = `${WORDS[verdict]} · ${cluster}`;
   const [what, ...why] = verdict === "attention" ? causeOf(summary, "headline").split(": ") : [headline];
@@ -410,7 +462,7 @@ function showHeader(summary) {
   const isAsked = verdict === "ok" && waits.some((wait) => wait.code === "not_approved");
   const meaning = isAsked ? "An update is awaiting approval. See below." : MEANINGS[verdict];
   const words = { cluster, verdict: WORDS[verdict], what, why: why.join(": "), meaning };
-  for (const [id, text] of Object.entries(words)) fill($(id), text ? [new Text(text)] : []);
+  for (const [id, text] of Object.entries(words)) fill($(id), withCode(text ?? ""));
   const moves = ["updating", "restarting", "going_back"].includes(verdict) && !beside.length && progress;
   $("progress").hidden = !moves;
   if (moves) {
@@ -422,34 +474,63 @@ function showHeader(summary) {
   $("stale").textContent = `This data may be stale. It was last confirmed ${told(stale ?? 0)} ago.`;
 }
 
-async function showJournal() {
-  if (!$("journal").open) return;
-  const page = await ask("GET", "/journal?order=newest&brief=true&limit=50");
-  $("journal").querySelector("tbody").replaceChildren(...page.records.map((record) => {
-    const who = record.actor.startsWith("member") ? "the cluster" : person(record.actor);
-    const why = record.reason && !record.told?.includes(record.reason) ? ` (${record.reason})` : "";
-    const cells = [new Date(record.at).toLocaleString(), who, (causeOf(record, "told") || record.fact.fact) + why];
-    return element("tr", {}, ...cells.map((text) => element("td", { textContent: text })));
-  }));
+/** Withdraws the verdict and the actions, and dims the remaining data, until the next summary arrives. */
+function showUnknown() {
+  $("page").classList.add("outdated");
+  document.querySelector("header").className = "";
+  // A hidden page does not poll, so its lack of data says nothing about the daemon.
+  document.title = [document.hidden ? "" : "UNKNOWN", $("cluster").textContent].filter(Boolean).join(" · ");
+  const since = summaryAt ? ` since ${new Date(summaryAt).toLocaleString()}` : "";
+  const meaning = "Anything shown below may be out of date. If this lasts, open this page on another member.";
+  const words = { verdict: "UNKNOWN", what: `No status from this daemon${since}`, why: "", meaning, last: "", acts: "" };
+  for (const [id, text] of Object.entries(words)) fill($(id), withCode(text));
+  $("progress").hidden = true;
 }
 
+function expireSummary() {
+  if (summaryAt && Math.abs(Date.now() - summaryAt) > SUMMARY_MAX_AGE) showUnknown();
+}
+
+/** Fills an open panel's table with the rows that `load` returns, or with its error. */
+async function showTable(id, load) {
+  if (!$(id).open) return $(id).querySelector("tbody").replaceChildren();
+  const rows = await load().catch((error) => [[describeError(error)]]);
+  fill($(id).querySelector("tbody"), rows.map((cells) =>
+    element("tr", {}, ...cells.map((text) => element("td", {}, ...withCode(text))))));
+}
+
+const showJournal = () => showTable("journal", async () => {
+  const page = await ask("GET", "/journal?order=newest&brief=true&limit=50");
+  return page.records.map((record) => {
+    const who = record.actor.startsWith("member") ? "the cluster" : person(record.actor);
+    const why = record.reason && !record.told?.includes(record.reason) ? ` (${record.reason})` : "";
+    return [new Date(record.at).toLocaleString(), who, (causeOf(record, "told") || record.fact.fact) + why];
+  });
+});
+
+/** Runs beside the polling loop, so that a slow repository does not delay the verdict. */
 async function showReleases() {
-  if (!$("releases").open) return;
-  const { url, releases, uploads } = await ask("GET", "/releases");
+  if (areReleasesLoading) return;
+  areReleasesLoading = true;
+  await showTable("releases", loadReleases);
+  areReleasesLoading = false;
+}
+
+async function loadReleases() {
+  const { url, releases, uploads } = await ask("GET", "/releases", { timeout: SLOW_TIMEOUT });
   const rows = releases.map((release) => {
     const runs = release.runs_on.length ? `running on ${few(release.runs_on)}` : release.not_for_us ?? "";
     return [release.version, runs, release.notes ?? ""];
   }).concat(uploads.map((upload) => [upload.version, "uploaded", ""]));
   const none = [["-", url ? "The repository has no releases" : "No release repository is configured", ""]];
-  $("releases").querySelector("tbody").replaceChildren(...(rows.length ? rows : none).map((cells) =>
-    element("tr", {}, ...cells.map((text) => element("td", { textContent: text })))));
+  return rows.length ? rows : none;
 }
+
+const describeError = (error) => `${capital(error.message)}.${error.remedy ? ` ${capital(error.remedy)}.` : ""}`;
 
 function complain(place, error) {
   place.hidden = false;
-  place.textContent = error instanceof Refused
-    ? `${capital(error.message)}.${error.remedy ? ` ${capital(error.remedy)}.` : ""}`
-    : "This daemon is unreachable, so the data shown is stale. Open this page on another member.";
+  fill(place, withCode(describeError(error)));
 }
 
 // While nothing is at work, the event stream says when something begins. It is left at its first event, so that a page
@@ -486,7 +567,8 @@ async function look() {
   showActs(summary);
   showLast(summary);
   await loadMembers(summary).finally(() => showNodes(summary, steps, Boolean(live)));
-  await Promise.all([showApprovals(summary), showJournal(), showReleases(), ...views.map((show) => show(summary))]);
+  showReleases();
+  await Promise.all([showApprovals(summary), showJournal(), ...views.map((show) => show(summary))]);
   if (!live) listen();
   return live ? SOON : LATER;
 }
@@ -501,12 +583,12 @@ async function lap() {
   // A browser has few connections to one address, and a daemon few streams.
   if (document.hidden) return listening?.abort();
   let pause = LATER;
+  const { hash } = location;
   try {
-    if (!role) {
-      const user = await ask("GET", "/whoami");
-      role = user.role;
-      $("user").textContent = `Signed in as ${person(user.principal)} (${role})`;
-    }
+    // Tabs share the session cookie, so a sign-in in another tab changes this one's role.
+    const user = await ask("GET", "/whoami");
+    role = user.role;
+    fill($("user"), [new Text(`Signed in as ${person(user.principal)} (${role})`)]);
     pause = await look();
     crowd = Math.max(1, crowd * 0.9);
     $("page").hidden = false;
@@ -516,12 +598,17 @@ async function lap() {
     $("page").hidden = false;
     if (error.status === 429) crowd = Math.min(32, crowd * 2);
     else complain($("stale"), error);
+    if (error.status !== 429 || !summaryAt) showUnknown();
   }
+  if (hash === location.hash) $("loading").hidden = true;
   lapIn(pause);
 }
 
 function signIn() {
   role = null;
+  summaryAt = null;
+  document.title = "aegis-updates";
+  $("loading").hidden = true;
   $("detail").replaceChildren();
   listening?.abort();
   $("page").hidden = true;
@@ -532,25 +619,27 @@ function signIn() {
 $("sign-in").addEventListener("submit", async (event) => {
   event.preventDefault();
   try {
-    await ask("POST", "/session", { body: {}, token: $("token").value.trim() });
+    await ask("POST", "/session", { body: {}, token: $("token").value.trim(), timeout: READ_TIMEOUT });
     $("token").value = "";
     $("refused").textContent = "";
     $("sign-in").hidden = true;
+    $("loading").hidden = false;
     lapIn(0);
   } catch (error) {
-    $("refused").textContent = capital(error.message);
+    fill($("refused"), withCode(capital(error.message)));
   }
 });
 $("sign-out").addEventListener("click", async () => {
   // Whoever is still signed in must not think otherwise.
-  await ask("DELETE", "/session").catch((error) => error.status === 401 || complain($("denied"), error));
+  await perform("Sign out", () => ask("DELETE", "/session"));
   lapIn(0);
 });
 $("all").addEventListener("click", () => { showsAll = !showsAll; lapIn(0); });
 $("journal").addEventListener("toggle", () => lapIn(0));
 $("releases").addEventListener("toggle", () => lapIn(0));
-window.addEventListener("hashchange", () => lapIn(0));
-document.addEventListener("visibilitychange", () => lapIn(0));
+window.addEventListener("hashchange", () => { $("loading").hidden = false; lapIn(0); });
+document.addEventListener("visibilitychange", () => { expireSummary(); lapIn(0); });
+setInterval(expireSummary, 1000);
 lapIn(0);
 
 /** @param {(summary: object) => Promise<void>} show Refreshes a view. It is called now and on every poll. */

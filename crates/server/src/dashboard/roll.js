@@ -1,6 +1,6 @@
 // The form that previews a roll and starts exactly the previewed release.
 
-import { consentHelp } from "./consent.js";
+import { consentHelp, terminalHelp } from "./consent.js";
 import { FAILURE_POLICIES, definitionList, strategyEntries } from "./console.js";
 import { $, addView, ask, capital, command, complain, element, fill, line, told as formatDuration, withCode } from "./page.js";
 import { uploadRelease } from "./upload.js";
@@ -79,11 +79,14 @@ function showPreview(request, preview) {
   const isUpToDate = preview.waves.flat().every((node) => node.already_there);
   const canStart = preview.ready && !blockers.length && !isUpToDate && Boolean(preview.sha256);
   const order = preview.waves.map((wave) => element("li", {}, wave.map(describeNode).join("; ")));
+  const consents = preview.refused ? [] : consentHelp(request, preview);
+  const hasAdvice = blockers.length > 0 || preview.cautions.length > 0;
   $("preview").replaceChildren(
     element("h3", {}, `Preview of ${version}`),
     ...notice("This roll cannot start", "bad", blockers),
-    ...(preview.refused ? [] : consentHelp(request, preview).map(command)),
+    ...consents.map(command),
     ...notice("Warnings", "warn", preview.cautions),
+    ...(hasAdvice && !consents.length ? [command(terminalHelp(request))] : []),
     line(isUpToDate && !blockers.length ? `Nothing to do: ${request.nodes ? "the chosen" : "all"} nodes already run this binary.` : ""),
     definitionList([
       ["Source", preview.binary_url],
@@ -124,7 +127,7 @@ async function previewRoll() {
     if (!signal.aborted) fill($("preview"), [line(text, "faint")]);
   };
   try {
-    if (file) Object.assign(request, await uploadRelease(file, signal, showProgress));
+    if (file) Object.assign(request, await uploadRelease(file, request.version ?? "", signal, showProgress));
     showProgress("Checking the release and the nodes…");
     const preview = await ask("POST", "/plans/preview", { body: request });
     if (!signal.aborted) showPreview(request, preview);
@@ -208,5 +211,6 @@ for (const id of ["roll-url", "roll-sha256"]) {
 }
 $("sign-in").addEventListener("submit", resetForm);
 window.addEventListener("hashchange", resetForm);
-addView(loadSuggestions);
+// A slow repository must not delay the polling loop.
+addView(async () => { loadSuggestions(); });
 addView(showNodeChoices);

@@ -7,14 +7,15 @@ import { sha256 } from "./sha256.js";
  * Sends the file with XMLHttpRequest, because `fetch` does not report upload progress.
  * @param {File} file
  * @param {string} digest
+ * @param {string} version
  * @param {AbortSignal} signal
  * @param {(fraction: number) => void} onProgress
  * @returns {Promise<{binary_url: string, sha256: string}>}
  */
-async function send(file, digest, signal, onProgress) {
+async function send(file, digest, version, signal, onProgress) {
   signal.throwIfAborted();
   const request = new XMLHttpRequest();
-  request.open("PUT", `/api/v1/updates/artifacts/${digest}`);
+  request.open("PUT", `/api/v1/updates/artifacts/${digest}?version=${encodeURIComponent(version)}`);
   request.responseType = "json";
   request.setRequestHeader("x-aegis-updates", "page");
   request.setRequestHeader("content-type", "application/octet-stream");
@@ -32,11 +33,12 @@ async function send(file, digest, signal, onProgress) {
 
 /**
  * @param {File} file A binary, or an archive that contains one.
+ * @param {string} version The cluster records the upload as this release, so that a later roll finds it.
  * @param {AbortSignal} signal
  * @param {(text: string) => void} showProgress
  * @returns {Promise<{binary_url: string, sha256: string, archive_sha256?: string}>} The fields of a plan request.
  */
-export async function uploadRelease(file, signal, showProgress) {
+export async function uploadRelease(file, version, signal, showProgress) {
   const report = (step, fraction) => showProgress(`${step} ${file.name}: ${Math.floor(fraction * 10) * 10}%`);
   const digest = await sha256(file, (fraction) => {
     signal.throwIfAborted();
@@ -45,6 +47,6 @@ export async function uploadRelease(file, signal, showProgress) {
     // A browser refuses to read a file that changed after it was selected.
     throw new Refused(0, { error: `failed to read ${file.name}`, remedy: "select the file again" });
   });
-  const binary = await send(file, digest, signal, (fraction) => report("Uploading", fraction));
+  const binary = await send(file, digest, version, signal, (fraction) => report("Uploading", fraction));
   return { binary_url: binary.binary_url, sha256: binary.sha256, archive_sha256: binary.sha256 === digest ? undefined : digest };
 }

@@ -55,6 +55,8 @@ impl Browser {
             flags.push("--no-sandbox");
         }
         let capabilities = json!({ "capabilities": { "alwaysMatch": {
+            // A test cluster signs its certificates with its own CA.
+            "acceptInsecureCerts": true,
             "goog:chromeOptions": { "args": flags },
         } } });
         let open_session = async || browser.post("/session", &capabilities).await.ok();
@@ -98,8 +100,14 @@ impl Browser {
         .await;
     }
 
+    /// Opens the page at `HOST:PORT`, or at `https://HOST:PORT`.
     pub async fn open(&self, address: &str) {
-        self.command("/url", json!({ "url": format!("http://{address}/") }))
+        let scheme = if address.contains("://") {
+            ""
+        } else {
+            "http://"
+        };
+        self.command("/url", json!({ "url": format!("{scheme}{address}/") }))
             .await;
     }
 
@@ -124,6 +132,11 @@ impl Browser {
     /// Clicks a button, enters a reason in the dialog and confirms it.
     pub async fn confirm_action(&self, button: &str, reason: &str) {
         self.click(button).await;
+        self.confirm(reason).await;
+    }
+
+    /// Enters a reason in the open dialog and confirms it.
+    pub async fn confirm(&self, reason: &str) {
         self.type_into("reason", reason).await;
         let confirm = "//dialog//button[@value='yes']";
         self.with_element(confirm, "click", json!({})).await;
