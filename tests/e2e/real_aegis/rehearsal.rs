@@ -1,9 +1,11 @@
 //! Tests which binaries a rehearsal runs on one real Aegis node, and how its findings are printed.
 
 use std::fs::{self, File};
+use std::path::Path;
 
+use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 use super::node::{Node, PLAN_FLAGS};
 use super::traffic::Model;
@@ -18,6 +20,44 @@ async fn start_node() -> Node {
     })
     .await;
     node
+}
+
+/// Returns the `oom_score_adj` of a trial's process that has this file in its data directory.
+fn oom_score_of_trial_with(file: &Path) -> Option<String> {
+    let mut processes = fs::read_dir("/proc").unwrap().flatten().map(|it| it.path());
+    let trial = processes.find(|process| {
+        let binary = fs::read_link(process.join("exe")).unwrap_or_default();
+        let command = fs::read_to_string(process.join("cmdline")).unwrap_or_default();
+        let seen = process.join("root").join(file.strip_prefix("/").unwrap());
+        let is_of_node = command
+            .split('\0')
+            .any(|it| file.ancestors().nth(2) == Some(Path::new(it)));
+        binary.starts_with("/dev/shm") && is_of_node && seen.exists()
+    })?;
+    fs::read_to_string(trial.join("oom_score_adj")).ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn audit_log_is_in_the_rehearsal_but_not_in_the_copy() {
+    let node = start_node().await;
+    let marker = node.path("data/audit_logs/marker");
+    fs::write(&marker, "kept").unwrap();
+
+    let binary = fs::read(prebuilt_server(NEW).path).unwrap();
+    let trial = wait_for(WAIT_TIMEOUT * 2, "a trial has the audit log", async || {
+        oom_score_of_trial_with(&marker)
+    });
+    let (rolled, oom_score) = tokio::join!(node.roll("good", &binary, ""), trial);
+    assert_output(&rolled, 0, &[]);
+    assert_eq!(oom_score.trim(), "1000");
+
+    let store = store_paths(&node.path("data")).unwrap().remove(0);
+    let copies = Vec::from_iter(fs::read_dir(store).unwrap().map(|it| it.unwrap().path()));
+    assert!(copies.iter().any(|it| it.join("documents").exists()));
+    assert!(!copies.iter().any(|it| it.join("audit_logs").exists()));
+    assert_output(&node.run_plan("rollback").await, 0, &[]);
+    assert!(marker.exists());
 }
 
 /// Only a trial of the old binary shows that it cannot read the new one's documents.

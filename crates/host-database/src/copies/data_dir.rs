@@ -176,7 +176,8 @@ impl DataDir {
         self.usage_of(Path::new(""))
     }
 
-    fn usage_of(&self, entry: &Path) -> Result<u64, Error> {
+    /// Returns the disk usage of one entry, even if listings omit it.
+    pub fn usage_of(&self, entry: &Path) -> Result<u64, Error> {
         let usage = match self.inspect(entry)? {
             Some(metadata) if metadata.is_dir() => {
                 check_depth(entry).map_err(io_context("list", &self.path.join(entry)))?;
@@ -203,7 +204,12 @@ impl DataDir {
         Ok(copied)
     }
 
-    fn copy_entry(&self, entry: &Path, to: &Path, copied: &mut Copied) -> Result<(), Error> {
+    pub(super) fn copy_entry(
+        &self,
+        entry: &Path,
+        to: &Path,
+        copied: &mut Copied,
+    ) -> Result<(), Error> {
         let link = self.link_target(entry)?;
         let Some(metadata) = self.inspect(entry)? else {
             let linked = link.map_or(Ok(()), |link| symlink(link, to));

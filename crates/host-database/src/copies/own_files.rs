@@ -1,5 +1,5 @@
-//! Recognizes the files that aegis-updates manages inside a data directory. They are not data, so
-//! they are never counted, copied, restored or removed.
+//! Recognizes the files inside a data directory that are not data: those that aegis-updates manages,
+//! and the database's audit log. They are never counted, saved, restored or removed.
 
 use std::path::{Path, PathBuf};
 

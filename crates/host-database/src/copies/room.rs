@@ -19,20 +19,21 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(100);
 /// Five minutes. Any user can lock a directory, so the wait must end.
 const LOCK_ATTEMPTS: usize = 3_000;
 
-/// Checks that a scratch copy fits, and returns the lock to hold until it is removed. A node that
-/// is not serving waits only if it would otherwise fail.
+/// Checks that a scratch copy with `extra_bytes` beside the data fits, and returns the lock to hold
+/// until it is removed. A node that is not serving waits only if it would otherwise fail.
 pub fn reserve_scratch(
     data: &DataDir,
     store: &Store,
+    extra_bytes: u64,
     is_serving: bool,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<File, DataError> {
     let lock = store.open_parent()?;
     let copies = if is_serving { AMPLE_COPIES } else { 1 };
-    let fits = check_room(data, store, copies, 0).is_ok();
+    let fits = check_room(data, store, copies, copies * extra_bytes).is_ok();
     if !fits || lock.try_lock_shared().is_err() && is_serving {
         wait_for(&lock, is_wanted);
-        check_room(data, store, 1, 0)?;
+        check_room(data, store, 1, extra_bytes)?;
     }
     Ok(lock)
 }
@@ -110,11 +111,11 @@ mod tests {
             let store = Store::create(&data, &directory.path().join("daemon")).unwrap();
             (data, store)
         });
-        let lock = reserve_scratch(&first.0, &first.1, true, &|| true).unwrap();
+        let lock = reserve_scratch(&first.0, &first.1, 0, true, &|| true).unwrap();
         first.1.fill_scratch(&first.0, None).unwrap();
         let at_once = check_room(&second.0, &second.1, 1, 0);
         let end_first_trial = || first.1.remove_scratch().is_ok() && lock.unlock().is_ok();
-        let in_turn = reserve_scratch(&second.0, &second.1, true, &end_first_trial);
+        let in_turn = reserve_scratch(&second.0, &second.1, 0, true, &end_first_trial);
         shell("umount --lazy disk");
         assert!(matches!(at_once, Err(DataError::NoRoom { .. })));
         in_turn.unwrap();

@@ -22,6 +22,7 @@ use super::data_dir::{
     Copied, DataDir, Links, copy_attributes, data_entries, open_directory, path_of,
 };
 use super::migration;
+use super::own_files::OwnFiles;
 use super::placement::{Directory, Found, Placement};
 use super::restore::{SavedFiles, remove};
 
@@ -263,7 +264,7 @@ impl Store {
             let copied = match copy {
                 Some(id) => {
                     let saved = self.files_of(id)?.directory;
-                    duplicate(&saved, Path::new(""), scratch)
+                    duplicate(&saved, Path::new(""), scratch, &data.own_files)
                         .map_err(io_context("copy", &saved))?;
                     Copied::default()
                 }
@@ -274,6 +275,18 @@ impl Store {
             }
             Ok(copied)
         })
+    }
+
+    /// Adds a live entry that copies omit to the filled scratch directory, if the entry exists.
+    pub fn add_to_scratch(&self, data: &DataDir, entry: &Path) -> Result<(), Error> {
+        let target = self.root()?.join(SCRATCH).join(entry);
+        let copied = data.copy_entry(entry, &target, &mut Copied::default());
+        copied.map_err(|error| self.named(error))?;
+        match &data.owner {
+            Some(owner) if target.exists() => give_to(owner.user, &target)
+                .map_err(|error| self.named(io_context("set the owner of", &target)(error))),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Runs `fill` with the path of a scratch directory that does not exist yet, and leaves nothing
@@ -356,7 +369,7 @@ fn size(path: &Path) -> io::Result<u64> {
 }
 
 /// Copies `entry` from one directory of the store to another, and follows no link.
-fn duplicate(source: &Path, entry: &Path, target: &Path) -> io::Result<()> {
+fn duplicate(source: &Path, entry: &Path, target: &Path, omitted: &OwnFiles) -> io::Result<()> {
     let (from, to) = (source.join(entry), target.join(entry));
     let metadata = fs::symlink_metadata(&from)?;
     if metadata.is_symlink() {
@@ -364,7 +377,9 @@ fn duplicate(source: &Path, entry: &Path, target: &Path) -> io::Result<()> {
     } else if metadata.is_dir() {
         fs::create_dir(&to)?;
         for entry in data_entries(&from, entry)? {
-            duplicate(source, &entry, target)?;
+            if !omitted.contains(&entry) {
+                duplicate(source, &entry, target, omitted)?;
+            }
         }
         copy_attributes(&open_directory(&from)?, &open_directory(&to)?)
     } else if metadata.is_file() {

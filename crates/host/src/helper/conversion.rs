@@ -30,13 +30,13 @@ pub(crate) async fn run(
     adapter: &Adapter,
     is_wanted: impl Fn() -> bool,
 ) -> Result<Reading, DataError> {
-    let data = location.open()?;
+    let data = location.open(adapter)?;
     let store = location.store(&data)?;
     // Check that the disk has room for the export. The returned lock makes other nodes on this disk wait if
     // they need the same space, so it must be held until the scratch directory is removed. Without
     // `is_serving`, this node waits for the others only if the export would not fit otherwise.
     let is_serving = false;
-    let _room = reserve_scratch(&data, &store, is_serving, &is_wanted)?;
+    let _room = reserve_scratch(&data, &store, 0, is_serving, &is_wanted)?;
     let convert = async {
         let scratch = store.empty_scratch()?;
         let reading = export(conversion, adapter, &data, &scratch).await?;

@@ -25,6 +25,7 @@
 //!   then does not start, a trial stops, and an unfinished copy is discarded. A restore that has started
 //!   runs to its end under the lock.
 
+mod audit_log;
 mod conversion;
 pub(crate) mod file_jobs;
 pub(crate) mod listener;

@@ -36,6 +36,9 @@ pub struct Timing {
     pub step: usize,
     /// The size of the live vault, if the restart will export and import its secrets.
     pub vault: Option<VaultSize>,
+    /// Whether the scratch copy also gets the live audit log, which makes each start as slow as a real one.
+    #[serde(default)]
+    pub loads_audit_log: bool,
 }
 
 /// Estimates how long a restart takes to copy `bytes` into `directory`, by timing a test write there.

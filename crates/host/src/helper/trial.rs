@@ -21,10 +21,10 @@ use aegis_updates_model::data::trial::{Conversion, Files, TrialOutcome};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::conversion;
 use super::file_jobs::{Location, model_of};
 use super::sandbox::{self, Confinement};
 use super::timing::{Timing, time_copy};
+use super::{audit_log, conversion};
 
 /// How often a running trial checks whether it has been cancelled.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -95,12 +95,15 @@ pub(crate) async fn run(
     if trial.location.path == Path::new(sandbox::EMPTY_DATA_DIR) {
         return enter_namespaces().await;
     }
-    let data = trial.location.open()?;
+    let data = trial.location.open(adapter)?;
     let store = trial.location.store(&data)?;
+    let loads_log = trial.timing.as_ref().is_some_and(|it| it.loads_audit_log);
+    let log = audit_log::entry(adapter).filter(|_| loads_log);
+    let log_bytes = log.map_or(Ok(0), |log| data.usage_of(log))?;
     // Check that the scratch copy fits on the disk. `_room` is a lock that is held until the copy is
     // removed.
-    let _room = reserve_scratch(&data, &store, trial.is_background, &is_wanted)?;
-    check_memory(trial, &data)?;
+    let _room = reserve_scratch(&data, &store, log_bytes, trial.is_background, &is_wanted)?;
+    check_memory(trial, &data, log_bytes)?;
     let copy = match &trial.files {
         Files::Live => None,
         Files::Copy(id) if store.files_of(id).is_err_and(|it| it.is_not_found()) => {
@@ -113,7 +116,7 @@ pub(crate) async fn run(
     let copied = store.fill_scratch(&data, copy)?;
     let copy_time = copy_began.elapsed();
 
-    let outcome = run_on_scratch(trial, &data, &store, &is_wanted).await;
+    let outcome = run_on_scratch(trial, &data, &store, log, &is_wanted).await;
     remove_scratch(&store).await?;
     let mut outcome = outcome?;
 
@@ -140,13 +143,9 @@ pub(crate) async fn run(
     Ok(outcome)
 }
 
-/// Fails if a second database would not fit in memory. If the live database's memory use is unknown, the
-/// size of its files is the estimate.
-fn check_memory(trial: &TrialJob, data: &DataDir) -> Result<(), DataError> {
-    let needed_bytes = match trial.memory_bytes {
-        Some(bytes) => bytes,
-        None => data.disk_usage()?,
-    };
+/// Fails if a second database would not fit in memory.
+fn check_memory(trial: &TrialJob, data: &DataDir, log_bytes: u64) -> Result<(), DataError> {
+    let needed_bytes = audit_log::trial_memory(trial.memory_bytes, data.disk_usage()?, log_bytes);
     match sandbox::available_memory() {
         Some(free_bytes) if free_bytes < needed_bytes => Err(DataError::NoMemory {
             needed_bytes,
@@ -156,13 +155,18 @@ fn check_memory(trial: &TrialJob, data: &DataDir) -> Result<(), DataError> {
     }
 }
 
-/// Runs the steps unless the trial is cancelled, and moves a successful export out of the scratch copy.
+/// Adds the audit `log` to the scratch copy, runs the steps unless the trial is cancelled, and moves a
+/// successful export out of that copy.
 async fn run_on_scratch(
     trial: &TrialJob,
     data: &DataDir,
     store: &CopyStore,
+    log: Option<&Path>,
     is_wanted: impl Fn() -> bool,
 ) -> Result<TrialOutcome, DataError> {
+    if let Some(log) = log {
+        store.add_to_scratch(data, log)?;
+    }
     let cancelled = async {
         while is_wanted() {
             sleep(CANCEL_POLL_INTERVAL).await;

@@ -102,7 +102,7 @@ async fn run_steps(
     let owner = switchable(trial.location.owner.as_ref());
     // Locate aegis-updates' own files, which `data` must leave out, and open the releases. Do both before
     // `isolate`, because they may be in the data directory, which the scratch copy will hide.
-    let own_files = trial.location.own_files();
+    let own_files = trial.location.own_files(adapter);
     let releases = Vec::from_iter(trial.steps.iter().map(|step| open_release(&step.release)));
     sandbox::isolate(&trial.location.path, owner, &trial.confinement).await?;
     let data = DataDir::open(&trial.location.path, Some(owner.cloned().unwrap_or(root)))?;

@@ -8,6 +8,8 @@ use aegis_updates_host_os::{Launch, Owner, files};
 use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 
+use crate::helper::audit_log;
+
 /// The data directory, and the user whose rights apply to it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Location {
@@ -58,16 +60,18 @@ impl Location {
         }
     }
 
-    /// Opens the live data. Any files of aegis-updates in it are left out, so no job copies or removes
-    /// them.
-    pub(crate) fn open(&self) -> Result<DataDir, DataError> {
+    /// Opens the live data. The audit log and any files of aegis-updates in it are left out, so no job
+    /// saves, restores or removes them.
+    pub(crate) fn open(&self, adapter: &Adapter) -> Result<DataDir, DataError> {
         let data = DataDir::open(&self.path, self.owner.clone())?;
-        Ok(data.without(self.own_files()))
+        Ok(data.without(self.own_files(adapter)))
     }
 
-    pub(in crate::helper) fn own_files(&self) -> OwnFiles {
+    pub(in crate::helper) fn own_files(&self, adapter: &Adapter) -> OwnFiles {
         let binaries = self.binaries.iter().map(PathBuf::as_path);
-        OwnFiles::new(&self.path, binaries.chain(self.helper_dir.parent()))
+        let log = audit_log::entry(adapter).map(|it| self.path.join(it));
+        let others = self.helper_dir.parent().into_iter().chain(log.as_deref());
+        OwnFiles::new(&self.path, binaries.chain(others))
     }
 
     /// Opens the store for changes. This has two side effects: a store that is inside the data directory

@@ -101,7 +101,7 @@ impl FileJob {
         if matches!(self, Self::List) && is_missing(&location.path) {
             return Ok(json!([]));
         }
-        let data = location.open()?;
+        let data = location.open(adapter)?;
         let store = || location.store(&data);
         Ok(match self {
             Self::List => {

@@ -105,14 +105,16 @@ fn note_removal(location: &Location, removed: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_database::RejoinEvidence;
+    use std::fs;
+
     use aegis_updates_host_database::aegis::{Aegis, AegisSettings};
+    use aegis_updates_host_database::{RejoinEvidence, SCRATCH};
     use aegis_updates_model::data::OTHER_FILES;
+    use aegis_updates_model::data::copy::CopyKind;
 
     use super::*;
 
-    #[tokio::test]
-    async fn restore_selects_paths_by_model_or_by_entry() {
+    fn aegis() -> Adapter {
         let settings = AegisSettings {
             address: "127.0.0.1:0".to_owned(),
             node_id: "db1".to_owned(),
@@ -122,7 +124,55 @@ mod tests {
             tls_name: None,
             rejoin_evidence: RejoinEvidence::Peers,
         };
-        let adapter = Adapter::Aegis(Aegis::new(settings, None).unwrap());
+        Adapter::Aegis(Aegis::new(settings, None).unwrap())
+    }
+
+    #[tokio::test]
+    async fn audit_log_is_neither_saved_nor_restored() {
+        let root = tempfile::tempdir().unwrap();
+        let location = Location {
+            path: root.path().join("data"),
+            owner: None,
+            helper_dir: root.path().join("daemon/data-checks"),
+            binaries: Vec::new(),
+        };
+        fs::create_dir_all(location.path.join("audit_logs")).unwrap();
+        let write = |name, text| fs::write(location.path.join(name), text).unwrap();
+        let read = |name| fs::read_to_string(location.path.join(name)).unwrap();
+        write("keys", "old");
+        write("audit_logs/1", "old");
+        let data = location.open(&aegis()).unwrap();
+        let with_log = DataDir::open(&location.path, None).unwrap();
+        let store = location.store(&data).unwrap();
+
+        // The copies of earlier releases contain the log.
+        for (name, source, has_log) in [("c-1", &with_log, true), ("c-2", &data, false)] {
+            let copy: CopyId = name.parse().unwrap();
+            let label = (CopyKind::BeforeUpdate, None);
+            store.save(source, &copy, label, || true).unwrap();
+            let saved = store.files_of(&copy).unwrap();
+            assert_eq!(saved.directory.join("audit_logs").exists(), has_log);
+
+            write("keys", "new");
+            write("audit_logs/1", "new");
+            write("audit_logs/2", "new");
+            restore(&location, &data, &copy, |_| true).unwrap();
+            let contents = ["keys", "audit_logs/1", "audit_logs/2"].map(read);
+            assert_eq!(contents, ["old", "new", "new"], "{name}");
+
+            let scratch_log = store.root().unwrap().join(SCRATCH).join("audit_logs");
+            store.fill_scratch(&data, Some(&copy)).unwrap();
+            assert!(!scratch_log.exists(), "{name}");
+            store
+                .add_to_scratch(&data, Path::new("audit_logs"))
+                .unwrap();
+            assert!(scratch_log.join("2").exists(), "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn restore_selects_paths_by_model_or_by_entry() {
+        let adapter = aegis();
         let all = "timeseries/hot timeseries/cold/1 oplog/1 oplog/2.tmp vault/key";
         for (name, expected) in [
             (None, all),

@@ -151,9 +151,14 @@ impl Session<'_> {
         if !self.is_rehearsal || self.observations.times.is_some() {
             return None;
         }
+        // Copying and loading the audit log would prolong an outage.
+        let is_serving = self.state.running().is_some()
+            && !task.policy.recovery
+            && !self.protector.fence.shuts_clients_out();
         Some(Timing {
             step: trial.binaries.iter().rposition(|it| *it == task.target)?,
             vault: self.vault_size().await,
+            loads_audit_log: is_serving,
         })
     }
 
