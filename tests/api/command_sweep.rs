@@ -7,12 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_cluster::journal::node_trouble::NodeTrouble;
 use aegis_updates_cluster::state_machine::apply::apply;
 use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, AdvanceCaRotation, ArmNode, CancelPlan, Change, Command, FailNode, Grant,
     HandleUnreachable, OpenMembership, OpenTerm, PausePlan, Purpose, RecordBackup,
-    RecordHandoffFailure, RecordNoReturn, RecordNotified, RecordQuorumLoss, RecordUnreachable,
-    RecoverCluster, RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick, UpdateAddresses,
+    RecordHandoffFailure, RecordNoReturn, RecordNotified, RecordQuorumLoss, RecordTrouble,
+    RecordUnreachable, RecoverCluster, RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick,
+    UpdateAddresses,
 };
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{ClusterMeta, State};
@@ -179,6 +181,10 @@ fn leader_commands(state: &State) -> Vec<Command> {
     commands.push(Command::RecordNotified(RecordNotified {
         position,
         receiver: None,
+    }));
+    commands.push(Command::RecordTrouble(RecordTrouble {
+        node: "n1".parse().unwrap(),
+        trouble: Some(NodeTrouble::Unreachable),
     }));
     let (ca_digest, phase) = (sha256, Phase::Trust);
     commands.push(Command::AdvanceCaRotation(AdvanceCaRotation {

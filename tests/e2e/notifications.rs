@@ -136,4 +136,21 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     assert_eq!(events, ["plan_began", "plan_completed"], "{deliveries:#?}");
     assert_eq!(accepted[0].message["id"], deliveries[0].message["id"]);
     assert_ne!(accepted[0].message["id"], accepted[1].message["id"]);
+
+    // The killed leader stays down outside a plan, and then returns.
+    let killed = shared.lock().unwrap().killed_leader.clone().unwrap();
+    let find_text = |event: &str| {
+        let deliveries = &shared.lock().unwrap().deliveries;
+        let found = deliveries.iter().find(|it| it.message["event"] == event);
+        found.map(|it| it.message["text"].clone())
+    };
+    let failing = wait_for(WAIT_TIMEOUT, "node_failing", async || {
+        find_text("node_failing")
+    });
+    assert_eq!(failing.await, format!("{killed} is unreachable"));
+    cluster.start_and_wait(&killed).await;
+    let recovered = wait_for(WAIT_TIMEOUT, "node_recovered", async || {
+        find_text("node_recovered")
+    });
+    assert_eq!(recovered.await, format!("{killed} is healthy again"));
 }

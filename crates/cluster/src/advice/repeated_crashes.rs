@@ -16,14 +16,13 @@ use aegis_updates_model::plans::spec::Kind;
 use super::remedy::Remedy;
 use super::wait_reasons::{Help, NOT_ROLLED_BACK, REPEATED_CRASHES, Wait};
 use super::{data_advice, degraded, paused, wait_reasons};
+use crate::decision::trouble::CRASHES_MIN;
 use crate::state_machine::commands::plan::roll_back_plan::{newest_update_of, targets};
 use crate::state_machine::no_return;
 use crate::state_machine::plan_start::check_no_conflict;
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
 
-/// The fewest crashes within an hour that need an operator.
-const CRASHES_MIN: u32 = 2;
 /// A release counts as recent for as long as the hosts keep their copies for its rollback.
 const RECENT_RELEASE_MS: u64 = COPY_KEPT_MS;
 

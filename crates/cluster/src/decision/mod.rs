@@ -32,6 +32,7 @@ mod recovery;
 mod replication;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
+pub mod trouble;
 pub mod window;
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ use super::messages::{
     describe_node_status, describe_plan_purpose, describe_result, describe_schedule,
     describe_scope, describe_step, detail_suffix, gap_suffix, names, status_verb,
 };
+use super::node_trouble::NodeTrouble;
 use crate::restrictions::Restriction;
 use crate::snapshots::Signed;
 
@@ -123,6 +124,11 @@ facts! {
         about node => say!("{node} was marked down: {reason}");
     NodeMarkedUp { node: NodeName }
         about node => say!("{node} is no longer marked down");
+    /// The node is failing outside a plan. Only a leader with notification receivers records this.
+    NodeFailing { node: NodeName, trouble: NodeTrouble }
+        about node => say!("{node} {}", trouble.describe());
+    NodeRecovered { node: NodeName }
+        about node => say!("{node} is healthy again");
     /// `labels` is the node's complete new set.
     NodeLabelled { node: NodeName, labels: Vec<String> }
         about node => if labels.is_empty() {

@@ -7,4 +7,5 @@
 pub mod fact;
 pub mod family;
 pub mod messages;
+pub mod node_trouble;
 pub mod record;

@@ -146,6 +146,9 @@ pub struct ClusterMeta {
     /// Like `notified`, for each receiver.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notified_by_receiver: BTreeMap<String, (u64, u32)>,
+    /// The nodes that have been reported as failing outside a plan, and not yet as recovered.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failing_nodes: BTreeSet<NodeName>,
     /// The labels from a restored backup, by node, until that node joins.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restored_labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,

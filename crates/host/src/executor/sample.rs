@@ -89,6 +89,8 @@ impl Executor {
                 boot_warning: self.boot_warning.borrow().clone(),
                 rehearsing: protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+                // The member adds these when it sends the sample.
+                receivers: None,
                 data: data.unwrap_or_default(),
             },
         }

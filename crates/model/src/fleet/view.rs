@@ -151,6 +151,8 @@ pub struct Remarks {
     /// The version of the aegis-updates daemon.
     #[serde(rename = "updater")]
     pub daemon_version: Option<String>,
+    /// The kinds of notification receiver in the host's configuration. Null until its daemon has read them.
+    pub receivers: Option<Vec<String>>,
     /// The node's open data problems.
     pub data: DataStatus,
 }

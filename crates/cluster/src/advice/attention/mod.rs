@@ -9,6 +9,7 @@
 //! A wait of kind `Offer` is informational and needs no action.
 
 mod nodes;
+mod receivers;
 mod releases;
 mod versions;
 
@@ -106,6 +107,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(settings_wait(state, view));
     waits.extend(reload_waits(state, view));
     waits.extend(super::boot_warnings::waits(state, view));
+    waits.extend(receivers::waits(state, view));
     waits.extend(observe_only_wait(state));
     waits.extend(super::scopes::waits(state));
     waits.extend(

@@ -27,6 +27,7 @@ mod repeated_crashes;
 mod replaced_binaries;
 mod replication;
 
+mod trouble;
 mod waits;
 mod window;
 

@@ -28,8 +28,8 @@ use aegis_updates_model::base::ids::NodeName;
 
 use self::node::{
     accept_permit, acknowledge_loss, arm_node, clear_drift, fail_node, grant, handle_unreachable,
-    inherit_node, label_node, mark_down, observe, record_unreachable, release_slot, retry_node,
-    revert_node, skip_node, undrain_node,
+    inherit_node, label_node, mark_down, observe, record_trouble, record_unreachable, release_slot,
+    retry_node, revert_node, skip_node, undrain_node,
 };
 use self::plan::{
     approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, override_gate,
@@ -182,6 +182,7 @@ commands! {
     roll_newest::RollNewest,
     roll_back_revoked::RollBackRevoked as "LeaveRevoked",
     record_notified::RecordNotified as "KeepNotified",
+    record_trouble::RecordTrouble,
     form_cluster::FormCluster,
     join_cluster::JoinCluster,
     recover_cluster::RecoverCluster,

@@ -139,7 +139,8 @@ impl MemberService {
 
     /// Sends this host's health sample to the leader. The response shows whether the cluster can
     /// still commit.
-    pub async fn send_sample(&self, node: NodeName, sample: Sample) {
+    pub async fn send_sample(&self, node: NodeName, mut sample: Sample) {
+        sample.remarks.receivers = self.notification_failures().configured();
         let latest = Some((Instant::now(), sample.clone()));
         *self.last_sample.locked() = latest;
         // A member whose store was restored from an older copy is excluded from Raft, so its host

@@ -63,6 +63,8 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
         {
             ("host_unreachable", "aegis-updates status")
         }
+        Fact::NodeFailing { .. } => ("node_failing", "aegis-updates status"),
+        Fact::NodeRecovered { .. } => ("node_recovered", "aegis-updates status"),
         Fact::QuorumLost { .. } => ("quorum_lost", "aegis-updates status"),
         Fact::BuildersDisagree { .. } => ("builders_disagree", "aegis-updates status"),
         Fact::Quarantined { sha256, .. } if !nodes_on_revoked(state, sha256).is_empty() => {
@@ -191,7 +193,10 @@ impl Message {
     /// Returns the body for `POST /api/v2/alerts`. The alert has no end time, so Alertmanager
     /// resolves it after its `resolve_timeout`.
     pub fn to_alertmanager(&self) -> Value {
-        let is_routine = ["plan_began", "plan_completed", "plan_cancelled"].contains(&self.event);
+        let is_routine = matches!(
+            self.event,
+            "plan_began" | "plan_completed" | "plan_cancelled" | "node_recovered"
+        );
         json!([{
             "labels": {
                 "alertname": "AegisUpdatesEvent",

@@ -11,11 +11,12 @@ pub(crate) mod receiver;
 mod transport;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
 use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_cluster::decision::trouble;
 use aegis_updates_cluster::state_machine::commands::RecordNotified;
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_host_release::FetchConfig;
@@ -39,13 +40,22 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Events older than this are dropped, because they are no longer worth alerting on.
 const STALE_MS: u64 = 24 * 3_600_000;
 
-/// The receivers whose latest delivery from this member failed, with the reason and the time.
+/// What this member knows about its receivers.
 #[derive(Debug, Default)]
-pub(crate) struct Failures(Mutex<BTreeMap<&'static str, (String, u64)>>);
+pub(crate) struct Failures {
+    /// The names of all its receivers. Unset until `run` has started.
+    configured: OnceLock<Vec<String>>,
+    /// The receivers whose latest delivery failed, with the reason and the time.
+    failed: Mutex<BTreeMap<&'static str, (String, u64)>>,
+}
 
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, (String, u64)>> {
-        self.0.locked()
+        self.failed.locked()
+    }
+
+    pub(crate) fn configured(&self) -> Option<Vec<String>> {
+        self.configured.get().cloned()
     }
 
     /// Returns each receiver that failed within the last day and has not recovered, and why.
@@ -83,6 +93,9 @@ pub(crate) async fn run(
     mut stop: watch::Receiver<bool>,
 ) {
     let receivers = config.receivers();
+    let names = receivers.iter().map(|receiver| receiver.name().to_owned());
+    let configured = &service.notification_failures().configured;
+    configured.get_or_init(|| names.collect());
     let cursors = receivers.iter().map(|receiver| (receiver.name(), (0, 0)));
     let notifier = Notifier {
         service: &service,
@@ -91,6 +104,7 @@ pub(crate) async fn run(
     };
     tokio::select! {
         _ = stop.changed() => {}
+        () = notifier.report_trouble(), if !receivers.is_empty() => {}
         _ = join_all(receivers.iter().map(|receiver| notifier.serve(*receiver))) => {}
     }
 }
@@ -98,6 +112,25 @@ pub(crate) async fn run(
 impl Notifier<'_> {
     fn is_leader(&self) -> bool {
         self.service.replica().opened_term().is_some()
+    }
+
+    /// Journals the nodes that begin to fail outside a plan, or recover. Never returns.
+    async fn report_trouble(&self) {
+        let replica = self.service.replica();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if !self.is_leader() {
+                continue;
+            }
+            let state = replica.state();
+            let view = replica.evidence().view(&state, &replica.consensus());
+            for change in trouble::changes(&state, &view) {
+                let request = replica.member_request(change.into());
+                if let Err(why) = replica.submit(request).await {
+                    tracing::debug!(%why, "failed to record a node's health; trying again");
+                }
+            }
+        }
     }
 
     async fn serve(&self, receiver: Receiver<'_>) {

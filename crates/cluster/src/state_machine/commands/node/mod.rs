@@ -12,6 +12,7 @@ pub(crate) mod inherit_node;
 pub(crate) mod label_node;
 pub(crate) mod mark_down;
 pub(crate) mod observe;
+pub(crate) mod record_trouble;
 pub(crate) mod record_unreachable;
 pub(crate) mod release_slot;
 pub(crate) mod retry_node;
