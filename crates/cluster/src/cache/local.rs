@@ -5,30 +5,26 @@
 //! replicates only each key's minimum valid epoch, and a value from an earlier epoch is never
 //! returned.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// The capacity, counting keys and values. Beyond it, the least recently used entries are evicted.
+use lru::LruCache;
+
+/// The capacity, counting keys, values and overhead. Beyond it, the least recently used entries are
+/// evicted.
 const BYTES_MAX: usize = 64 << 20;
+/// The approximate memory that an entry needs besides its key and value. Without it, a cache of
+/// tiny values would take many times its capacity.
+const ENTRY_OVERHEAD: usize = 128;
 
 #[derive(Debug, Default)]
 pub struct Cache(Mutex<Entries>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Entries {
-    by_key: BTreeMap<String, Entry>,
+    by_key: LruCache<String, CachedValue>,
     bytes: usize,
-    /// A counter that increases with every access, used to order entries by recency.
-    access_counter: u64,
     read_count: u64,
     hits: u64,
-}
-
-#[derive(Debug)]
-struct Entry {
-    value: Vec<u8>,
-    epoch: u64,
-    last_used: u64,
 }
 
 /// A cached value and the cache epoch in which it was valid.
@@ -39,51 +35,32 @@ impl Cache {
     /// `None`.
     pub fn get(&self, key: &str, min_epoch: u64) -> Option<CachedValue> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.access_counter += 1;
         entries.read_count += 1;
-        let access_number = entries.access_counter;
-        if entries.by_key.get(key)?.epoch < min_epoch {
+        let (value, epoch) = entries.by_key.get(key)?;
+        if *epoch < min_epoch {
             entries.remove(key);
             return None;
         }
+        let hit = (value.clone(), *epoch);
         entries.hits += 1;
-        let entry = entries.by_key.get_mut(key)?;
-        entry.last_used = access_number;
-        Some((entry.value.clone(), entry.epoch))
+        Some(hit)
     }
 
     /// Stores a value. Returns `false` without storing it if the key has a value from a later
     /// epoch.
     pub fn set(&self, key: String, value: Vec<u8>, epoch: u64) -> bool {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if entries
-            .by_key
-            .get(&key)
-            .is_some_and(|existing| existing.epoch > epoch)
-        {
+        let existing = entries.by_key.peek(&key);
+        if existing.is_some_and(|(_, existing_epoch)| *existing_epoch > epoch) {
             return false;
         }
         entries.remove(&key);
-        entries.access_counter += 1;
-        entries.bytes += key.len() + value.len();
-        let access_number = entries.access_counter;
-        entries.by_key.insert(
-            key,
-            Entry {
-                value,
-                epoch,
-                last_used: access_number,
-            },
-        );
-        while entries.bytes > BYTES_MAX {
-            let oldest = entries
-                .by_key
-                .iter()
-                .min_by_key(|(_, entry)| entry.last_used);
-            let Some(oldest) = oldest.map(|(key, _)| key.clone()) else {
-                break;
-            };
-            entries.remove(&oldest);
+        entries.bytes += entry_size(&key, &value);
+        entries.by_key.put(key, (value, epoch));
+        while entries.bytes > BYTES_MAX
+            && let Some((key, (value, _))) = entries.by_key.pop_lru()
+        {
+            entries.bytes -= entry_size(&key, &value);
         }
         true
     }
@@ -95,12 +72,27 @@ impl Cache {
     }
 }
 
-impl Entries {
-    fn remove(&mut self, key: &str) {
-        if let Some(entry) = self.by_key.remove(key) {
-            self.bytes -= key.len() + entry.value.len();
+impl Default for Entries {
+    fn default() -> Self {
+        Self {
+            by_key: LruCache::unbounded(),
+            bytes: 0,
+            read_count: 0,
+            hits: 0,
         }
     }
+}
+
+impl Entries {
+    fn remove(&mut self, key: &str) {
+        if let Some((value, _)) = self.by_key.pop(key) {
+            self.bytes -= entry_size(key, &value);
+        }
+    }
+}
+
+const fn entry_size(key: &str, value: &[u8]) -> usize {
+    key.len() + value.len() + ENTRY_OVERHEAD
 }
 
 #[cfg(test)]
@@ -133,5 +125,19 @@ mod tests {
             cache.get("1", 0).is_none(),
             "the least recently used entry is evicted"
         );
+    }
+
+    /// If each eviction scanned the entries, this test would take minutes.
+    #[test]
+    fn large_value_evicts_many_small_ones() {
+        let cache = Cache::default();
+        for number in 0..100_000 {
+            cache.set(format!("{number:05}"), vec![0], 1);
+        }
+        // Leave room for ten small entries.
+        let room = 10 * entry_size("00000", &[0]) + entry_size("large", &[]);
+        cache.set("large".to_owned(), vec![0; BYTES_MAX - room], 1);
+        assert!(cache.get("99989", 0).is_none());
+        assert!(cache.get("99990", 0).is_some());
     }
 }
