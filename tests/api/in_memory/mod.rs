@@ -7,6 +7,7 @@
 
 mod client_retries;
 mod client_routes;
+mod invalidations;
 mod openapi;
 mod releases;
 mod response_schemas;

@@ -46,13 +46,15 @@ async fn put(call: Call, body: PutCacheValue) -> Result<WriteOutcome, Problem> {
     Ok(WriteOutcome { changed })
 }
 
+/// Raises the floors. A floor never falls, so a retry is harmless and the idempotency key is not
+/// stored. Frequent invalidations would otherwise use up the keys that the caller needs for a roll.
 async fn invalidate(call: Call, body: Invalidate) -> Result<WriteOutcome, Problem> {
     let keys = body.keys.iter().map(|text| key(text));
     let command = InvalidateCache {
         keys: keys.collect::<Result<_, _>>()?,
         epoch: body.epoch,
     };
-    Ok(call.submit(command).await?.into())
+    Ok(call.submit_unkeyed(command).await?.into())
 }
 
 fn key(text: &str) -> Result<String, Problem> {
