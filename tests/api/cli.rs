@@ -418,6 +418,44 @@ async fn journal_verify_detects_modified_export() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn journal_prune_needs_only_an_export() {
+    let rig = Rig::running().await;
+    let operator = Operator::new(&rig);
+    let secret = secret_of(Role::Admin);
+    let admin = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
+    let run = async |arguments: &[&str]| {
+        let result = operator
+            .run(&[&["journal"], arguments].concat(), &admin)
+            .await;
+        assert_eq!(result.status, 0, "{}", result.stderr);
+        result
+    };
+    let file = operator.write_file("export", run(&["export"]).await.stdout);
+    let head = rig.state().head.journal.clone();
+    assert_contains(&run(&["prune", &file]).await.stderr, &["nothing to prune"]);
+
+    // The hash must be that of the last record at the index.
+    let earlier = rig.journal().await.iter().rev().nth(1).unwrap().chain;
+    for (chain, index) in [(earlier, head.last_index), (head.chain, u64::MAX)] {
+        let body = serde_json::json!({ "chain": chain, "index": index });
+        let refused = ApiRequest::post("/journal/prune", body)
+            .send(&rig.api)
+            .await;
+        assert_eq!(refused.json()["code"], "not_exported", "{}", refused.text());
+    }
+
+    // The cluster has no state snapshot.
+    let prune = ["prune", &file, "--keep", "0s"];
+    run(&prune).await;
+    assert_eq!(rig.state().head.journal.pruned, head.last_index);
+    assert_contains(&run(&prune).await.stderr, &["already pruned"]);
+    run(&["verify"]).await;
+    let rest = operator.write_file("rest", run(&["export"]).await.stdout);
+    run(&["verify", &rest]).await;
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn journal_and_cache_follow_print_new_events() {
     let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);

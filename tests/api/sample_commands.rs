@@ -249,6 +249,7 @@ pub fn shared_state_commands() -> Vec<Command> {
         Command::AdvanceEpoch(AdvanceEpoch { from: 9_999 }),
         Command::PruneJournal(PruneJournal {
             chain: Digest::of(b"nothing"),
+            through: None,
         }),
         Command::PutScope(PutScope::whole(Scope {
             name: node_name(2),

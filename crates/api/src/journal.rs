@@ -245,7 +245,10 @@ impl fmt::Display for JournalCursor {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PruneJournal {
-    /// The chain hash of the exported record at which a state snapshot ended. Records up to that
-    /// one are deleted.
+    /// The chain hash of an exported record. That record and all earlier ones are deleted.
     pub chain: Digest,
+    /// The record's log index. It must be the last record with this index. If omitted, `chain` must
+    /// be the hash of a retained state snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<u64>,
 }

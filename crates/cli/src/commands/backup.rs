@@ -203,9 +203,8 @@ fn read_backup(file: &Path) -> Result<Records, Failure> {
     } else {
         file
     };
-    // `&[]`: there are no chain hashes to search for. The outer error is a read failure, and the
-    // inner one a failed verification.
-    let export = verify_export(file, &[])?
+    // The outer error is a read failure, and the inner one a failed verification.
+    let export = verify_export(file, None)?
         .map_err(|reason| invalid(format!("the backup was modified: {reason}")))?;
     if export
         .snapshots

@@ -1,7 +1,7 @@
 //! The `journal` commands, which list, follow, export, verify and prune the audit journal.
 //!
-//! Each record has a chain hash that covers all earlier records. A state snapshot includes the
-//! chain hash at its position, and the journal can be pruned only up to such a position.
+//! Each record has a chain hash that covers all earlier records. The journal can be pruned only up
+//! to a record whose hash is in an export.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -10,10 +10,8 @@ use std::time::Duration;
 use aegis_updates_api as api;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal, Record};
-use aegis_updates_api::snapshots::{Snapshot, Snapshots};
 use aegis_updates_api::timestamp::{Moment, wall_ms};
 use aegis_updates_cluster::journal::family::Family;
-use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::{Args, Subcommand};
@@ -61,11 +59,11 @@ pub enum JournalVerb {
     },
     /// Delete exported records from every member
     ///
-    /// Deletes records up to the newest state snapshot that is in the export and older than --keep.
+    /// Deletes the records that are in the export and older than --keep.
     Prune {
         /// Export written by `journal export`
         file: PathBuf,
-        /// How much recent history to keep, counted back from the newest state snapshot
+        /// How much recent history to keep, counted back from the cluster's newest record
         #[arg(long, default_value = "7d", value_name = "DURATION")]
         keep: Millis,
     },
@@ -263,9 +261,7 @@ async fn export(session: &Session) -> CommandResult {
 /// Writes every record to stdout as JSON lines, oldest first, and returns their number. The inner
 /// error is a failed write.
 pub(crate) async fn write_records(session: &Session) -> Result<io::Result<usize>, Failure> {
-    let params = vec![("order", "newest".to_owned()), ("limit", "1".to_owned())];
-    let newest_page = page(session, params, None).await?;
-    let mut export_end = newest_page.records.first().map(|record| record.chain);
+    let mut export_end = newest_record(session).await?.map(|record| record.chain);
     let (mut after, mut count) = (None, 0);
     loop {
         let params = vec![("limit", PAGE_SIZE.to_string())];
@@ -281,6 +277,11 @@ pub(crate) async fn write_records(session: &Session) -> Result<io::Result<usize>
             return Ok(Ok(count));
         }
     }
+}
+
+async fn newest_record(session: &Session) -> Result<Option<Record>, Error> {
+    let params = vec![("order", "newest".to_owned()), ("limit", "1".to_owned())];
+    Ok(page(session, params, None).await?.records.pop())
 }
 
 /// Serializes a record as one line. The record was parsed from JSON, so this cannot fail.
@@ -300,8 +301,7 @@ fn handle_write_error(error: &io::Error) -> CommandResult {
 
 /// Verifies an export file and prints what it contains.
 fn verify(path: &Path) -> CommandResult {
-    // `&[]`: there are no chain hashes to search for.
-    let export = match verify_export(path, &[])? {
+    let export = match verify_export(path, None)? {
         Ok(export) => export,
         Err(reason) => {
             note!("{reason}");
@@ -347,40 +347,28 @@ fn verify(path: &Path) -> CommandResult {
     Ok(Exit::Reached)
 }
 
-/// Prunes the journal up to the newest state snapshot that is both in the export and at least
-/// `keep` older than the latest snapshot.
+/// Prunes the exported records that are at least `keep` older than the cluster's newest record.
 async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
-    // Collect the chain hashes of the state snapshots that are old enough.
-    let response: Snapshots = session.client.snapshots().await?;
-    let ended = |snapshot: &Snapshot| snapshot.ended_at.as_deref().and_then(wall_ms);
-    let newest_ms = response.snapshots.iter().filter_map(ended).max();
-    let cutoff_ms = newest_ms.unwrap_or_default().saturating_sub(keep.0);
-    let old_snapshots = response.snapshots.iter();
-    let old_snapshots =
-        old_snapshots.filter(|snapshot| ended(snapshot).is_some_and(|ended| ended <= cutoff_ms));
-    let chains: Vec<Digest> = old_snapshots
-        .filter_map(|snapshot| snapshot.chain)
-        .collect();
-    if chains.is_empty() {
-        note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
-        return Ok(Exit::Reached);
-    }
-    // Find the newest of them in the export, so that only exported records are deleted.
-    let export = match verify_export(path, &chains)? {
+    let newest = newest_record(session).await?;
+    let newest_ms = newest.and_then(|record| wall_ms(&record.at?));
+    let cutoff_ms = newest_ms.and_then(|newest_ms| newest_ms.checked_sub(keep.0));
+    let export = match verify_export(path, cutoff_ms)? {
         Ok(export) => export,
         Err(reason) => {
             note!("nothing was pruned because the export failed verification: {reason}");
             return Ok(Exit::Refused);
         }
     };
-    let Some(chain) = export.matched_chain else {
+    let Some(last) = export.at_cutoff else {
         note!(
-            "nothing was pruned: the export contains no state snapshot that is at least {keep} \
-             older than the newest one"
+            "nothing to prune: no exported record is at least {keep} older than the newest record"
         );
-        return Ok(Exit::Refused);
+        return Ok(Exit::Reached);
     };
-    let body = PruneJournal { chain };
+    let body = PruneJournal {
+        chain: last.chain,
+        index: Some(last.index),
+    };
     let api::WriteOutcome { changed } = session.client.prune_journal(&body).await?;
     if changed {
         note!(

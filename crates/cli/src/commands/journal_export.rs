@@ -11,6 +11,7 @@ use std::path::Path;
 
 use aegis_updates_api::journal::{JournalCursor, JournalVerification, Record};
 use aegis_updates_api::records::Records;
+use aegis_updates_api::timestamp::wall_ms;
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::snapshots::statement;
 use aegis_updates_cluster::state_machine::state::JournalHead;
@@ -38,8 +39,8 @@ pub(crate) struct VerifiedExport {
     /// The number of approvals whose signatures were verified.
     pub approvals: u64,
     pub snapshots: Vec<ExportedSnapshot>,
-    /// The newest of the chain hashes passed to `verify_export` that occurs in the export.
-    pub matched_chain: Option<Digest>,
+    /// The last record that is dated at or before the cutoff passed to `verify_export`.
+    pub at_cutoff: Option<Record>,
     pub end: End,
 }
 
@@ -108,13 +109,13 @@ pub(crate) async fn verify_on_member(session: &Session) -> CommandResult {
     })
 }
 
-/// Verifies an export and searches it for the `wanted` chain hashes.
+/// Verifies an export and finds its last record at or before `cutoff_ms`.
 ///
 /// The outer error means that the file cannot be read. The inner error describes a failed
 /// verification.
 pub(crate) fn verify_export(
     path: &Path,
-    wanted: &[Digest],
+    cutoff_ms: Option<u64>,
 ) -> Result<Result<VerifiedExport, String>, Failure> {
     let mut records = read_records(path)?;
     let empty_error = || Failure::usage(format!("{} contains no journal records", path.display()));
@@ -132,18 +133,19 @@ pub(crate) fn verify_export(
         chain: start_chain,
         approvals: 0,
         snapshots: Vec::new(),
-        matched_chain: None,
+        at_cutoff: None,
         end: first.end.map_or(End::Unknown, End::Missing),
     };
     for line in std::iter::once(Ok(first)).chain(records) {
-        if let Err(reason) = export.add(&line?.record) {
+        let record = line?.record;
+        if let Err(reason) = export.add(&record) {
             return Ok(Err(format!("line {}: {reason}", export.count + 1)));
         }
-        export.matched_chain = if wanted.contains(&export.chain) {
-            Some(export.chain)
-        } else {
-            export.matched_chain
-        };
+        if let Some(cutoff_ms) = cutoff_ms
+            && record.at.as_deref().and_then(wall_ms).unwrap_or_default() <= cutoff_ms
+        {
+            export.at_cutoff = Some(record);
+        }
     }
     Ok(Ok(export))
 }

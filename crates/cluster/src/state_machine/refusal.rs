@@ -277,9 +277,9 @@ refusals! {
     #[error("state snapshot {snapshot} not found")]
     UnknownSnapshot { snapshot: SnapshotId } = "unknown_snapshot", NotFound, Client,
         "run `aegis-updates snapshot list` to list the state snapshots";
-    #[error("no state snapshot confirms that this journal export is complete")]
+    #[error("the export does not match this cluster's journal")]
     NotExported = "not_exported", Unprocessable, Client,
-        "run `aegis-updates snapshot propose`, then export the journal again";
+        "run `aegis-updates journal export` again, and prune with the new export";
     #[error("this cluster already has its own plans, state snapshots or releases")]
     NotNew = "not_new", Conflict, Client,
         "restore into a new cluster, right after you run `aegis-updates cluster init` and start its daemon";

@@ -136,7 +136,10 @@ impl Round {
             let state = self.newest_state(side);
             let status = state.snapshots.get(&id).map(|snapshot| &snapshot.status);
             if let Some(&Status::Committed { chain, .. }) = status {
-                let prune = Command::PruneJournal(PruneJournal { chain });
+                let prune = Command::PruneJournal(PruneJournal {
+                    chain,
+                    through: None,
+                });
                 if self.submit(side, prune).await == Some(Reply::Done) {
                     self.cluster.coverage.count("prune");
                 }

@@ -220,8 +220,12 @@ fn journal_prune_requires_exported_snapshot_hash() {
     let Status::Committed { chain, journal, .. } = get_snapshot(&cluster, id).status else {
         panic!("the snapshot should be committed");
     };
-    let mut prune =
-        |chain| cluster.apply_as_operator(Command::PruneJournal(PruneJournal { chain }));
+    let mut prune = |chain| {
+        cluster.apply_as_operator(Command::PruneJournal(PruneJournal {
+            chain,
+            through: None,
+        }))
+    };
     assert_eq!(prune(early), Err(Refusal::NotExported));
     assert_eq!(prune(chain), Ok(Reply::Done));
     assert_eq!(prune(chain), Ok(Reply::Unchanged));

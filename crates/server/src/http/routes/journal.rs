@@ -11,6 +11,7 @@ use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::family::Family;
 use aegis_updates_cluster::journal::record::{Record, actor_matches};
 use aegis_updates_cluster::state_machine::commands;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::ValueEnum as _;
@@ -31,8 +32,22 @@ routes! {
 }
 
 async fn prune(call: Call, body: PruneJournal) -> Result<WriteOutcome, Problem> {
-    let PruneJournal { chain } = body;
-    Ok(call.submit(commands::PruneJournal { chain }).await?.into())
+    let PruneJournal { chain, index } = body;
+    if let Some(index) = index
+        && index > call.read().await?.state.head.journal.pruned
+    {
+        // Whole log entries are pruned, so the export must contain the entry's last record.
+        let entry_end = Some((index, u32::MAX));
+        let last = call.api.core.journal(Order::Newest, entry_end, 1).await?;
+        if last.first().map(|record| (record.index, record.chain)) != Some((index, chain)) {
+            return Err(Refusal::NotExported.into());
+        }
+    }
+    let command = commands::PruneJournal {
+        chain,
+        through: index,
+    };
+    Ok(call.submit(command).await?.into())
 }
 
 /// The filters of a journal request. The default matches every record.

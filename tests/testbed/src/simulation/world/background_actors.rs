@@ -201,7 +201,10 @@ impl World {
             _ => None,
         });
         if let Some(chain) = chains.next() {
-            let command = Command::PruneJournal(PruneJournal { chain });
+            let command = Command::PruneJournal(PruneJournal {
+                chain,
+                through: None,
+            });
             self.submit("prune the journal", command);
         }
     }

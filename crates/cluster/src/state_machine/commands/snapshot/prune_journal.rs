@@ -1,8 +1,8 @@
 //! Lets members delete the journal records that have been exported.
 //!
-//! The journal is a hash chain. The export must contain the chain hash at which a state snapshot
-//! completed. This proves that the export is complete, so no record is deleted without a copy. The
-//! hash is kept, and later records remain chained to it.
+//! The journal is a hash chain, so an export that contains a record's chain hash also contains every
+//! earlier record, and no record is deleted without a copy. The hash is kept, and later records
+//! remain chained to it.
 
 use aegis_updates_model::base::digest::Digest;
 use serde::{Deserialize, Serialize};
@@ -16,8 +16,13 @@ use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PruneJournal {
-    /// The chain hash of the exported record at which a state snapshot completed.
+    /// The chain hash of the last record to delete.
     pub chain: Digest,
+    /// The log index whose last record has that hash. The state holds no records, so the proposing
+    /// member has checked this in its journal. Without it, `chain` must be the hash of a retained
+    /// state snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub through: Option<u64>,
 }
 
 impl Apply for PruneJournal {
@@ -30,8 +35,11 @@ impl Apply for PruneJournal {
             Status::Committed { chain, journal, .. } if chain == self.chain => Some(journal),
             _ => None,
         };
-        let through = state.snapshots.values().find_map(index_if_matching);
-        let through = through.ok_or(Refusal::NotExported)?;
+        let through = self
+            .through
+            .filter(|index| *index <= state.head.journal.last_index)
+            .or_else(|| state.snapshots.values().find_map(index_if_matching))
+            .ok_or(Refusal::NotExported)?;
         if through <= state.head.journal.pruned {
             return Ok(Reply::Unchanged);
         }
