@@ -16,15 +16,18 @@ use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::ValueEnum as _;
 
+use crate::control::service::JournalError;
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
 use crate::http::parameters::JOURNAL;
 use crate::http::route::routes;
 
-/// The number of records that one filtered request scans. This costs about as much as returning one
-/// full page.
+/// The most records that one request scans.
 const SCAN_MAX: usize = 2_000;
+/// How many more records are read at a time if the filter omitted some. A record can be large, so a
+/// request loads few that it does not return.
+const SCAN_BATCH: usize = 32;
 
 routes! {
     GET "/journal" Viewer "List journal records" list, query(JOURNAL);
@@ -51,7 +54,7 @@ async fn prune(call: Call, body: PruneJournal) -> Result<WriteOutcome, Problem> 
 }
 
 /// The filters of a journal request. The default matches every record.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 struct JournalFilter {
     plan: Option<PlanId>,
     /// The category of event.
@@ -80,12 +83,6 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     if call.principal.role() == Role::Cache {
         filter.family = Some(Family::CacheInvalidated);
     }
-    let scan_limit = if filter == JournalFilter::default() {
-        // Read one extra record to learn whether there is another page.
-        limit + 1
-    } else {
-        SCAN_MAX
-    };
     let mut from = after.map(|JournalCursor(index, ordinal)| (index, ordinal));
     // No record refers to a plan before its creation.
     if let (None, Order::Oldest, Some(id)) = (from, order, filter.plan)
@@ -94,11 +91,10 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     {
         from = plan.created_index.checked_sub(1).map(|index| (index, 0));
     }
-    let scanned = call.api.core.journal(order, from, scan_limit).await?;
     let state = call.api.core.read(Consistency::Local).await?.state;
     filter.corrected_index = state.head.clock_history.corrected_index;
-    let may_have_more = scanned.len() == scan_limit;
-    let page = filter.page(order, &scanned, limit, may_have_more);
+    let read = |from, count| call.api.core.journal(order, from, count);
+    let page = filter.page(order, from, limit, read).await?;
     Ok(Journal {
         // `seen` is the last position scanned. If this page scanned nothing, it stays at the
         // cursor.
@@ -197,41 +193,56 @@ impl JournalFilter {
         }
     }
 
-    /// Builds a page from the scanned records. `may_have_more` is true if the store may have more
-    /// records after them.
-    fn page(
+    /// Builds a page from the records after `from`. `read` returns up to the given number of
+    /// records after a position.
+    async fn page<F: Future<Output = Result<Vec<Arc<Record>>, JournalError>>>(
         &self,
         order: Order,
-        scanned: &[Arc<Record>],
+        mut from: Option<(u64, u32)>,
         limit: usize,
-        may_have_more: bool,
-    ) -> Journal {
-        let (mut records, mut last_scanned, mut has_more) = (Vec::new(), None, may_have_more);
-        for record in scanned {
-            if self.is_past_range(order, record) {
-                has_more = false;
-                break;
-            }
-            if self.includes(record) {
-                if records.len() == limit {
-                    has_more = true;
-                    break;
+        read: impl Fn(Option<(u64, u32)>, usize) -> F,
+    ) -> Result<Journal, JournalError> {
+        let mut records = Vec::new();
+        let mut seen = None;
+        let mut scanned = 0;
+        // Read one extra record to learn whether there is another page.
+        let mut count = limit + 1;
+        let has_more = 'scan: loop {
+            let batch = read(from, count).await?;
+            for record in &batch {
+                if self.is_past_range(order, record) {
+                    break 'scan false;
                 }
-                records.push((&**record).into());
+                if self.includes(record) {
+                    if records.len() == limit {
+                        break 'scan true;
+                    }
+                    records.push((&**record).into());
+                }
+                from = Some((record.index, record.ordinal));
+                seen = Some(JournalCursor(record.index, record.ordinal));
             }
-            last_scanned = Some(JournalCursor(record.index, record.ordinal));
-        }
-        Journal {
+            scanned += batch.len();
+            if batch.len() < count || scanned >= SCAN_MAX {
+                break batch.len() == count;
+            }
+            count = SCAN_BATCH.min(SCAN_MAX - scanned);
+        };
+        Ok(Journal {
             records,
-            next_cursor: last_scanned.filter(|_| has_more),
-            seen: last_scanned,
-        }
+            next_cursor: seen.filter(|_| has_more),
+            seen,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
     use aegis_updates_model::plans::spec::Kind;
+    use futures_util::FutureExt as _;
 
     use super::*;
 
@@ -256,6 +267,27 @@ mod tests {
         indexes.map(record).map(Arc::new).collect()
     }
 
+    /// Returns the first page of `stored`, which is in `order`, and how many records were loaded.
+    fn first_page(
+        filter: &JournalFilter,
+        order: Order,
+        stored: &[Arc<Record>],
+        limit: usize,
+    ) -> (Journal, usize) {
+        let loaded = Cell::new(0);
+        let read = |from: Option<(u64, u32)>, count| {
+            let last = stored
+                .iter()
+                .position(|record| Some((record.index, record.ordinal)) == from);
+            let rest = &stored[last.map_or(0, |last| last + 1)..];
+            let batch = Vec::from_iter(rest.iter().take(count).cloned());
+            loaded.update(|loaded| loaded + batch.len());
+            ready(Ok(batch))
+        };
+        let page = filter.page(order, None, limit, read).now_or_never();
+        (page.unwrap().unwrap(), loaded.get())
+    }
+
     fn indexes_and_cursor(page: &Journal) -> (Vec<u64>, Option<u64>) {
         let indexes = page.records.iter().map(|record| record.index);
         let next = page.next_cursor.map(|JournalCursor(index, _)| index);
@@ -268,13 +300,26 @@ mod tests {
             plan: Some(PlanId(3)),
             ..JournalFilter::default()
         };
-        let newest = records((11..=20).rev());
-        let page = filter.page(Order::Newest, &newest, 5, true);
+        let newest = records((1..=SCAN_MAX as u64 + 10).rev());
+        let (page, _) = first_page(&filter, Order::Newest, &newest, 5);
         assert_eq!(indexes_and_cursor(&page), (Vec::new(), Some(11)));
         let oldest = records(1..=10);
-        let page = filter.page(Order::Oldest, &oldest, 5, false);
+        let (page, _) = first_page(&filter, Order::Oldest, &oldest, 5);
         assert_eq!(indexes_and_cursor(&page), (vec![3], None));
         assert_eq!(page.seen, Some(JournalCursor(10, 0)));
+    }
+
+    #[test]
+    fn filtered_page_loads_few_records_that_it_does_not_return() {
+        let filter = JournalFilter {
+            until_ms: Some(4_990_000),
+            ..JournalFilter::default()
+        };
+        let newest = records((1..=5_000).rev());
+        let (page, loaded) = first_page(&filter, Order::Newest, &newest, 30);
+        let expected = Vec::from_iter((4_961..=4_990).rev());
+        assert_eq!(indexes_and_cursor(&page), (expected, Some(4_961)));
+        assert!(loaded < 100, "{loaded}");
     }
 
     #[test]
@@ -286,7 +331,7 @@ mod tests {
         };
         let mut scanned = records(1..=6);
         Arc::make_mut(&mut scanned[1]).wall_ms = 900_000;
-        let page = filter.page(Order::Oldest, &scanned, 9, true);
+        let (page, _) = first_page(&filter, Order::Oldest, &scanned, 9);
         assert_eq!(indexes_and_cursor(&page), (vec![1, 3, 4], None));
     }
 
@@ -298,11 +343,11 @@ mod tests {
             ..JournalFilter::default()
         };
         let newest = records((1..=10).rev());
-        let page = filter.page(Order::Newest, &newest, 3, true);
+        let (page, _) = first_page(&filter, Order::Newest, &newest, 3);
         assert_eq!(indexes_and_cursor(&page), (vec![8, 7, 6], Some(6)));
-        let page = filter.page(Order::Newest, &newest, 5, true);
+        let (page, _) = first_page(&filter, Order::Newest, &newest, 5);
         assert_eq!(indexes_and_cursor(&page), (vec![8, 7, 6, 5, 4], None));
-        let page = filter.page(Order::Oldest, &records(1..=10), 9, true);
+        let (page, _) = first_page(&filter, Order::Oldest, &records(1..=10), 9);
         assert_eq!(indexes_and_cursor(&page), (vec![4, 5, 6, 7, 8], None));
     }
 }
