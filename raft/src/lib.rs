@@ -20,6 +20,7 @@ mod history;
 pub mod member;
 mod mutex;
 pub mod network;
+pub mod open_files;
 pub mod pki;
 pub mod platform;
 pub mod store;

@@ -4,8 +4,8 @@
 //! members, and lets a caller without a certificate only join. These tests call a `Rig`, one real
 //! Raft member in the test process.
 //!
-//! The last two tests run the real binary, to check that it does not serve plaintext on a
-//! non-loopback address by accident.
+//! The last tests run the real binary, to check that it does not serve plaintext on a non-loopback
+//! address by accident, and that it has enough files for its connections.
 
 use std::process::{Command, Stdio};
 
@@ -192,6 +192,40 @@ fn plaintext_non_loopback_listener_fails_at_startup() {
     // no cluster.
     let (_, stderr_text) = serve("127.0.0.1:0");
     assert!(!stderr_text.contains("listen.api"), "{stderr_text}");
+}
+
+/// The test occupies the member port, so that the daemon exits after it has bound the others.
+#[test]
+fn daemon_raises_its_limit_of_open_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let occupied_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let occupied = occupied_port.local_addr().unwrap();
+    let root = dir.path().display();
+    let file = dir.path().join("config.toml");
+    let text = format!(
+        "node = {{ name = 'db1', data_dir = '{root}/data', control_socket = '{root}/socket' }}
+        database = {{ address = 'http://{occupied}', install_path = '{root}/database' }}
+        [listen]
+        members = '{occupied}'
+        api = '127.0.0.1:0'
+        probes = '127.0.0.1:0'
+        agent_check = '127.0.0.1:0'"
+    );
+    std::fs::write(&file, text).unwrap();
+    let mut daemon = Command::new("prlimit")
+        .args(["--nofile=1024:2048", env!("CARGO_BIN_EXE_aegis-updates")])
+        .args(["serve", "--dev", "--config"])
+        .arg(file)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let log = std::io::read_to_string(daemon.stderr.take().unwrap()).unwrap();
+    // A process that has exited keeps its limits until it is reaped.
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", daemon.id())).unwrap();
+    daemon.wait().unwrap();
+    let limits = Vec::from_iter(limits.split_whitespace()).join(" ");
+    assert!(limits.contains("open files 2048 2048"), "{limits}\n{log}");
 }
 
 fn set(table: &mut toml::Table, section: &str, key: &str, value: &str) {

@@ -20,6 +20,7 @@ use super::removals::{ABSENT_AT_HEADER, REMOVED_HEADER};
 use super::routes::{PeerStatus, Routes, error_response};
 use super::wire::{JOIN, PREFIX};
 use super::{Body, Handler, JoinFilter, PeerIdentity, version};
+use crate::open_files;
 use crate::platform::{TcpListener, TcpStream};
 
 /// A connection is closed if the peer is too slow to complete the handshake or to send its request
@@ -29,9 +30,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Some member connections are rarely used. They stay open because a handshake costs more than an
 /// idle socket.
 const MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The connection limit, which bounds the sockets that a flood of unauthenticated connections can
-/// consume. Member connections count toward it too, but are never closed to make room.
-const UNAUTHENTICATED_MAX: usize = 1_024;
 /// The delay after a failed `accept`, usually for lack of file descriptors. It prevents a busy
 /// loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -51,7 +49,9 @@ pub(crate) async fn serve(
     router: Arc<Router>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let permits = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
+    // The permits bound the unauthenticated connections. A member returns its permit after the
+    // handshake.
+    let permits = Arc::new(Semaphore::new(open_files::connections_max()));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {

@@ -14,6 +14,7 @@ use std::{fs, io};
 use aegis_updates_host::{ReadinessSwitch, serve_agent_check};
 use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::{files, run_blocking};
+use aegis_updates_raft::open_files;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -57,6 +58,7 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) async fn bind(config: &Config) -> Result<Self, Error> {
+        open_files::raise_limit();
         let listen = &config.listen;
         let tls = match &config.tls {
             None => None,

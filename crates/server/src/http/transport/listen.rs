@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_raft::open_files;
 use axum::Router;
 use axum::body::Body;
 use hyper::body::Incoming;
@@ -28,9 +29,6 @@ use crate::http::middleware::peer_login;
 /// The timeout for the TLS handshake, and for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_BYTES_MAX: usize = 16 * 1024;
-/// The maximum number of open connections, each of which costs a task. Further connections wait in
-/// the kernel's backlog.
-const CONNECTIONS_MAX: usize = 1_024;
 /// The delay after a failed accept. If file descriptors ran out, this gives other connections time
 /// to close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -96,6 +94,7 @@ struct Server {
     listener_kind: ListenerKind,
     client: Option<std::net::SocketAddr>,
     stop: CancellationToken,
+    /// A permit per open connection. Further connections wait in the kernel's backlog.
     connections: Arc<Semaphore>,
     tasks: TaskTracker,
 }
@@ -107,7 +106,7 @@ impl Server {
             listener_kind,
             client: None,
             stop,
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            connections: Arc::new(Semaphore::new(open_files::connections_max())),
             tasks: TaskTracker::new(),
         }
     }
