@@ -19,6 +19,7 @@ mod settings;
 mod shared_binary;
 pub mod shutdown;
 mod stop_guard;
+mod unusual;
 mod wrappers;
 
 use self::host::Host;

@@ -168,6 +168,9 @@ impl ExternalManager {
                     .is_some_and(|it| it.restart_count == 0 || is_requested),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
             unit_to_reload: status.as_ref().and_then(|it| it.unit_to_reload.clone()),
+            obstacle: status
+                .as_ref()
+                .and_then(|it| Some(it.obstacle.as_ref()?.to_string())),
             drift: status.and_then(|status| status.drift),
             query_error,
             pending_changes: None,

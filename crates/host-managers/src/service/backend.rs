@@ -13,6 +13,7 @@ use crate::launch_inputs::LaunchInputs;
 use crate::service::change::ServiceChange;
 use crate::service::declared::Declared;
 use crate::service::detect::DetectedManager;
+use crate::service::obstacle::Obstacle;
 use crate::service::relocation::Relocation;
 use crate::service::systemd::stop_guard::StopGuard;
 use crate::stop::StopSignal;
@@ -183,6 +184,7 @@ pub struct ServiceStatus {
     /// Why a restart needs an operator's consent, for example because it would apply changes that a
     /// rollback cannot undo.
     pub drift: Option<String>,
+    pub(crate) obstacle: Option<Obstacle>,
     /// The systemd unit, if it has changed on disk since systemd loaded it.
     pub(crate) unit_to_reload: Option<String>,
     /// Why the manager cannot safely stop the database and keep it stopped.
@@ -222,6 +224,7 @@ impl ServiceStatus {
             launch_inputs: LaunchInputs::default(),
             last_exit: None,
             drift: None,
+            obstacle: None,
             unit_to_reload: None,
             stop_blocker: None,
             kills_early: false,

@@ -1,12 +1,13 @@
 //! The steps with which an operator makes a process manager start a node's own copy of a shared binary.
-//! They keep the node's arguments. All functions block.
+//! They keep the node's arguments, and need a service name that is the node's alone. All functions block.
 
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_os::{Launch, shell_quote};
 
 use super::detect::DetectedManager;
-use super::pm2::pm2_shell_command;
+use super::pm2::namesake::id_among_namesakes;
+use super::pm2::{App, pm2_shell_command};
 use super::systemd::{self, drop_in_command};
 
 /// A running database that an operator moves to its own copy of the binary.
@@ -37,6 +38,24 @@ impl DetectedManager {
                 database.pid, database.copy
             )],
         }
+    }
+
+    /// If process `pid` shares its service's name with another process, returns the command that
+    /// restarts only `pid`, with `port` appended to its name.
+    pub fn rename_command(&self, pid: u32, port: u16) -> Option<String> {
+        let Self::Pm2 { name, home } = self else {
+            return None;
+        };
+        let app = App {
+            name: name.clone(),
+            home: home.clone(),
+        };
+        let id = id_among_namesakes(&app, pid)?;
+        let name = shell_quote(&format!("{name}-{port}"));
+        let pm2 = pm2_shell_command(home);
+        Some(format!(
+            "{pm2} restart {id} --name {name} --kill-timeout 300000 && {pm2} save"
+        ))
     }
 }
 

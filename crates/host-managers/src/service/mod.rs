@@ -12,6 +12,7 @@ pub(crate) mod declared;
 pub(crate) mod detect;
 pub(crate) mod diagnosis;
 pub(crate) mod manual_move;
+pub(crate) mod obstacle;
 pub(crate) mod owning_units;
 pub(crate) mod pm2;
 pub(crate) mod relocation;

@@ -211,6 +211,10 @@ pub struct ManagerStatus {
     /// explanation. It blocks an update, and no flag overrides that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_program: Option<String>,
+    /// A setting of the service that defeats a plan's protections, with the edit that corrects it. It blocks
+    /// a roll or a restart of a running database, and no flag overrides that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
     /// Why the manager could not be queried. The host then cannot restart the database through it either,
     /// so this blocks a plan, and no flag overrides that.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -94,6 +94,13 @@ fn preflight(
     if let Some(detail) = probe.manager.other_program.clone() {
         return refuse(context, detail);
     }
+    // A rollback and the repair of a node that is down must stay possible.
+    if let Some(detail) = probe.manager.obstacle.clone()
+        && !work.stages_rollback()
+        && !probe.is_down()
+    {
+        return refuse(context, detail);
+    }
     // Wait a limited time for the installed binary's digest.
     if probe.database.installed.is_none()
         && context.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0

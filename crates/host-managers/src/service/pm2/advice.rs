@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::pm2_daemon;
 
 /// Follows every suggestion that restarts a running database.
-pub(super) const DRAIN_FIRST: &str = "That restarts the database, so first drain the node, which keeps Aegis's \
+pub(crate) const DRAIN_FIRST: &str = "That restarts the database, so first drain the node, which keeps Aegis's \
     secrets: `aegis-updates node drain NODE --reason TEXT`";
 
 const DUMP_BYTES_MAX: u64 = 16 << 20;

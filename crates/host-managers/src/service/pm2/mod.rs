@@ -14,6 +14,7 @@ pub(crate) mod home;
 mod kill_timeout;
 mod log;
 pub(crate) mod migration;
+pub(crate) mod namesake;
 pub(crate) mod program;
 mod recreate;
 mod rpc;
@@ -33,8 +34,7 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::advice::DRAIN_FIRST;
-pub(crate) use self::advice::pm2_shell_command;
+pub(crate) use self::advice::{DRAIN_FIRST, pm2_shell_command};
 pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
 pub(crate) use self::dump::boot_warning;
@@ -45,6 +45,8 @@ pub use self::stored::{App, StoredApp};
 use aegis_updates_host_os::{Install, Launch, ProcessIdentity, proc, run_blocking, shell_quote};
 
 use super::backend::{ServiceBackend, ServiceState, ServiceStatus, Wrapping};
+use super::detect::DetectedManager;
+use super::obstacle::Obstacle;
 use super::relocation::Relocation;
 use crate::commands::{run, run_unchecked};
 use crate::error::Error;
@@ -118,6 +120,18 @@ const fn default_true() -> bool {
 /// than PM2, which uses sockets. Blocking.
 pub(crate) fn has_wrapper(pid: u32) -> bool {
     proc::parent(pid).is_some_and(|it| !is_pm2(it)) || proc::writes_to_pipe(pid)
+}
+
+/// Finds a `cron_restart` of the application `name`, or of one that starts its shared binary, which a roll
+/// replaces. Blocking.
+fn find_scheduled<'a>(entries: &'a [Value], name: &str, install: &Install) -> Option<&'a str> {
+    let is_scheduled = |entry: &&Value| {
+        let settings = &entry["pm2_env"];
+        let schedule = settings["cron_restart"].as_str();
+        schedule.is_some_and(|it| !matches!(it, "" | "0"))
+            && (entry["name"] == name || install.is_shared(&program::binary_of(settings)))
+    };
+    entries.iter().find(is_scheduled)?["name"].as_str()
 }
 
 fn as_number(value: &Value) -> Option<u64> {
@@ -249,18 +263,25 @@ impl Pm2 {
         })
     }
 
-    fn find_entry<T: DeserializeOwned>(&self, output: &str) -> Result<T, Error> {
+    fn parse_entries(&self, output: &str) -> Result<Vec<Value>, Error> {
         // PM2 may print notices before the JSON.
         let list = output.find("[{").or_else(|| output.find("[]"));
         let list = list.and_then(|at| output.get(at..)).unwrap_or_default();
-        let parse_error = |error| self.error(format!("failed to parse the process list: {error}"));
-        let entries: Vec<Value> = serde_json::from_str(list.trim()).map_err(parse_error)?;
+        serde_json::from_str(list.trim()).map_err(|error| self.parse_error(&error))
+    }
+
+    fn parse_error(&self, error: &serde_json::Error) -> Error {
+        self.error(format!("failed to parse the process list: {error}"))
+    }
+
+    fn find_entry<T: DeserializeOwned>(&self, output: &str) -> Result<T, Error> {
+        let entries = self.parse_entries(output)?;
         // Decode only the database's entry, because other applications can have any settings.
         let mut matching = entries
             .into_iter()
             .filter(|entry| entry["name"] == self.name);
         match (matching.next(), matching.next()) {
-            (Some(only), None) => T::deserialize(only).map_err(parse_error),
+            (Some(only), None) => T::deserialize(only).map_err(|error| self.parse_error(&error)),
             (None, _) => Err(self.error(
                 "no process has this name; if you deleted the application, start it again, and then run \
                  `aegis-updates status` for the next step"
@@ -326,6 +347,7 @@ impl ProcessEntry {
                 .filter(|code| *code != 0)
                 .map(|code| format!("exit status {code}")),
             drift,
+            obstacle: None,
             stop_blocker: None,
             kills_early: false,
             wrapping: Wrapping::None,
@@ -367,6 +389,11 @@ impl ServiceBackend for Pm2 {
         })
     }
 
+    fn is_replaced_by(&self, actual: &DetectedManager) -> bool {
+        // The name is empty if a process title has overwritten the environment.
+        matches!(actual, DetectedManager::Pm2 { name, .. } if !name.is_empty() && *name != self.name)
+    }
+
     fn start_command(&self) -> Option<String> {
         Some(format!(
             "{} restart {}",
@@ -380,9 +407,16 @@ impl ServiceBackend for Pm2 {
         install: &'a Install,
     ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
         Box::pin(async move {
-            let mut status = self.parse_process_list(&self.list().await?)?;
-            let install = install.clone();
+            let list = self.list().await?;
+            let mut status = self.parse_process_list(&list)?;
+            let entries = self.parse_entries(&list)?;
+            let (name, home, install) = (self.name.clone(), self.home.clone(), install.clone());
             let status = run_blocking(move || {
+                let scheduled = find_scheduled(&entries, &name, &install);
+                status.obstacle = scheduled.map(|name| Obstacle::ScheduledRestart {
+                    pm2: pm2_shell_command(&home),
+                    name: name.to_owned(),
+                });
                 let programs = install.executable_paths();
                 let is_wrapped =
                     |pid| !proc::is_executing(pid, &programs) || proc::writes_to_pipe(pid);
@@ -521,6 +555,7 @@ mod tests {
             launch_inputs: LaunchInputs::default(),
             last_exit: None,
             drift: None,
+            obstacle: None,
             stop_blocker: None,
             kills_early: true,
             wrapping: Wrapping::None,
@@ -547,6 +582,34 @@ mod tests {
         let drift = status_of("\"status\":\"online\",\"autorestart\":false").drift;
         assert_eq!(drift, None);
         assert!(pm2.parse_process_list("[]").is_err());
+    }
+
+    #[test]
+    fn renamed_application_explains_a_failed_query() {
+        let pm2 = Pm2::new("db".to_owned(), PathBuf::from("/srv/.pm2"));
+        for (name, is_renamed) in [("db", false), ("", false), ("db-9090", true)] {
+            let actual = DetectedManager::Pm2 {
+                name: name.to_owned(),
+                home: pm2.home.clone(),
+            };
+            assert_eq!(pm2.is_replaced_by(&actual), is_renamed, "{name}");
+        }
+    }
+
+    #[test]
+    fn schedule_counts_for_the_node_and_for_users_of_its_shared_binary() {
+        let install = Install::new("/own/db".into(), None).with_shared(Some("/all/db".into()));
+        for (name, program, schedule, is_found) in [
+            ("db", "/own/db", "0 3 * * *", true),
+            ("db", "/own/db", "0", false),
+            ("peer", "/all/db", "0 3 * * *", true),
+            ("web", "/srv/web", "0 3 * * *", false),
+        ] {
+            let settings = serde_json::json!({"pm_exec_path": program, "cron_restart": schedule});
+            let entries = [serde_json::json!({"name": name, "pm2_env": settings})];
+            let found = find_scheduled(&entries, "db", &install);
+            assert_eq!(found, is_found.then_some(name), "{name} {schedule}");
+        }
     }
 
     #[test]

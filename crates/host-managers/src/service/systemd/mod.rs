@@ -11,6 +11,7 @@ pub(crate) mod drop_in;
 mod next_start;
 mod ownership;
 pub(crate) mod program;
+mod reload_flag;
 mod setup;
 pub(crate) mod stop_guard;
 
@@ -31,6 +32,7 @@ use aegis_updates_host_os::{Install, Launch, proc, run_blocking, shell_quote};
 use self::stop_guard::StopGuard;
 use super::backend::{ServiceBackend, ServiceState, ServiceStatus, Wrapping};
 use super::detect::DetectedManager;
+use super::obstacle::{MIN_WATCHDOG, Obstacle};
 use super::relocation::Relocation;
 use crate::commands::run;
 use crate::error::Error;
@@ -46,7 +48,7 @@ const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,DropInPaths,\
     ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop,KillSignal,\
-    ConditionResult,ConditionTimestampMonotonic,NeedDaemonReload,\
+    ConditionResult,ConditionTimestampMonotonic,NeedDaemonReload,WatchdogUSec,\
     InactiveExitTimestampMonotonic,ActiveExitTimestampMonotonic,ExecMainExitTimestampMonotonic";
 
 /// The output of `systemctl show`.
@@ -146,7 +148,14 @@ impl Systemd {
     async fn show(&self, unit: &str, properties: &str) -> Result<Properties, Error> {
         let mut command = systemctl();
         command.args(["show", "--property", properties, "--", unit]);
-        Ok(Properties::parse(&run(&self.name(), command).await?))
+        let mut properties = Properties::parse(&run(&self.name(), command).await?);
+        let unit = unit.to_owned();
+        if properties.get("NeedDaemonReload") == "yes"
+            && run_blocking(move || reload_flag::is_foreign(&unit)).await
+        {
+            properties.0.remove("NeedDaemonReload");
+        }
+        Ok(properties)
     }
 
     async fn properties(&self) -> Result<Properties, Error> {
@@ -274,6 +283,7 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
         drift: unsafe_restart.or_else(changes),
+        obstacle: short_watchdog(unit, properties),
         unit_to_reload: drop_in::has_unloaded_edit(unit, properties).then(|| unit.to_owned()),
         launch_inputs: processes.launch_inputs,
         stop_blocker,
@@ -289,6 +299,16 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         stop_command_group: (processes.database.is_some() && properties.has_own_stop_command())
             .then(|| properties.get("ControlGroup").to_owned()),
     }
+}
+
+/// `WatchdogUSec` is the limit of the current run, and zero or `infinity` without a watchdog.
+fn short_watchdog(unit: &str, properties: &Properties) -> Option<Obstacle> {
+    let limit = properties.get("WatchdogUSec");
+    let is_short = parse_time_span(limit).is_some_and(|it| !it.is_zero() && it < MIN_WATCHDOG);
+    is_short.then(|| Obstacle::Watchdog {
+        unit: unit.to_owned(),
+        limit: limit.to_owned(),
+    })
 }
 
 /// Whether `systemctl stop` sends SIGTERM to the database.
@@ -539,6 +559,18 @@ mod tests {
         // This tool has removed its drop-in, and is about to reload.
         let own_edit = "NeedDaemonReload=yes\nDropInPaths=/run/x/zz-aegis-updates-stop.conf";
         assert_eq!(status(own_edit).unit_to_reload, None);
+    }
+
+    #[test]
+    fn short_watchdog_is_an_obstacle() {
+        let obstacle = |limit: &str| {
+            direct_status(&format!("{ACTIVE}\nWatchdogUSec={limit}"), "/x/db --port 1").obstacle
+        };
+        for limit in ["", "0", "infinity", "5min"] {
+            assert_eq!(obstacle(limit), None, "{limit}");
+        }
+        let advice = obstacle("1min 30s").unwrap().to_string();
+        assert!(advice.contains("WatchdogSec=300 >> "), "{advice}");
     }
 
     #[test]

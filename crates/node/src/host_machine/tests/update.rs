@@ -464,6 +464,20 @@ fn manager_that_cannot_be_queried_fails_staging_despite_allow_drift() {
     assert_eq!(harness.effects, Vec::<&str>::new());
 }
 
+#[test]
+fn obstacle_in_the_service_refuses_a_roll_but_no_rollback() {
+    for url in [Some("https://origin/new"), None] {
+        let mut harness = Harness::new();
+        harness.manager.obstacle = Some("watchdog".to_owned());
+        harness.run_for(1_000);
+        harness.apply_intent(stage(url));
+        let answer = harness.finish();
+        let is_refused =
+            matches!(&answer, IntentResult::Failed { detail, .. } if detail == "watchdog");
+        assert_eq!(is_refused, url.is_some(), "{answer:?}");
+    }
+}
+
 /// These problems must fail the update before the drain. Otherwise the plan would find them too
 /// late, or start a database that an operator stopped.
 #[test]

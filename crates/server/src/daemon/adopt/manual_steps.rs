@@ -1,5 +1,5 @@
-//! The steps with which an operator gives a node its own copy of a shared binary. They change only
-//! the binary's path, and keep the node's arguments. All functions block.
+//! The steps with which an operator gives a node its own copy of a shared binary, or its own name in
+//! its process manager. They keep the node's arguments. All functions block.
 
 use std::path::Path;
 
@@ -41,12 +41,7 @@ pub(super) fn of(database: &RunningDatabase) -> String {
     let file_name = database.binary.file_name().unwrap_or_default();
     let directory = files::parent(&database.binary).join(format!("node-{port}"));
     let (original, copy) = (quote(&database.binary), quote(&directory.join(file_name)));
-    let mut lines = vec![format!("# The database on port {port}")];
-    if database.profile.is_some() {
-        lines.push("# WARNING: if it is its cluster's primary or leader, move that role to another member before the restart".to_owned());
-    } else if database.data_dir().is_none() {
-        lines.push("# WARNING: it has no --data-dir, so a restart loses all its data. Export the data first, and add that flag".to_owned());
-    }
+    let mut lines = heading(database);
     lines.push(format!(
         "install -d {} && cp -p {original} {copy}",
         quote(&directory)
@@ -61,6 +56,26 @@ pub(super) fn of(database: &RunningDatabase) -> String {
     }));
     // Indented lines are never wrapped.
     lines.join("\n  ")
+}
+
+/// Returns the comments and the command that rename a database, if another process has its name.
+pub(super) fn renaming(database: &RunningDatabase) -> Option<String> {
+    let command = database
+        .manager
+        .rename_command(database.pid, database.port)?;
+    let mut lines = heading(database);
+    lines.push(with_secrets(database, &command));
+    Some(lines.join("\n  "))
+}
+
+fn heading(database: &RunningDatabase) -> Vec<String> {
+    let mut lines = vec![format!("# The database on port {}", database.port)];
+    if database.profile.is_some() {
+        lines.push("# WARNING: if it is its cluster's primary or leader, move that role to another member before the restart".to_owned());
+    } else if database.data_dir().is_none() {
+        lines.push("# WARNING: it has no --data-dir, so a restart loses all its data. Export the data first, and add that flag".to_owned());
+    }
+    lines
 }
 
 fn quote(path: &Path) -> String {

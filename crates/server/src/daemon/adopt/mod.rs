@@ -33,6 +33,7 @@ use anyhow::{anyhow, bail};
 use toml::{Table, Value};
 
 use self::discovery::{RunningDatabase, VersionLink, find_databases};
+use self::naming::Installed;
 pub use self::naming::{installed_configs, installed_paths};
 pub use self::node::DetectedNode;
 pub use self::other_hosts::{OtherHost, describe_split, find_daemons};
@@ -101,6 +102,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         false => (find_databases(options.port)?, Vec::new()),
     };
     databases.iter().try_for_each(check_supported)?;
+    check_own_names(&databases, &installed)?;
     let mut other_hosts = Vec::new();
     if options.set_up {
         for database in &databases {
@@ -254,6 +256,26 @@ fn check_supported(database: &RunningDatabase) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Fails if a database shares its service's name, because a restart by that name would include the
+/// other process. An adopted database keeps its name if a new one can be renamed instead.
+fn check_own_names(databases: &[RunningDatabase], installed: &Installed) -> anyhow::Result<()> {
+    let is_adopted =
+        |it: &RunningDatabase| installed.iter().any(|(_, config)| describes(config, it));
+    let renamings = databases
+        .iter()
+        .filter_map(|it| Some((it, manual_steps::renaming(it)?)));
+    let Some((database, steps)) = renamings.min_by_key(|(it, _)| is_adopted(it)) else {
+        return Ok(());
+    };
+    bail!(
+        "{} names several processes, so they cannot be restarted one at a time. Nothing was changed.\n\n\
+         Follow this step as root, which restarts one database under a new name, and then repeat this command. \
+         If you have an ecosystem file, give that database an entry of its own with the new name.{}\n\n{steps}",
+        database.manager.service_name().unwrap_or_default(),
+        manual_steps::warning(database)
+    )
 }
 
 /// Reads Valkey's mode from its process title or arguments. `doctor` asks the server instead.
