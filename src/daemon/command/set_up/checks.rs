@@ -90,7 +90,10 @@ pub(crate) async fn require_passed(
     }
     Err(fail(
         Exit::Configuration,
-        format!("these checks failed:\n{failures}{REPEAT}"),
+        format!(
+            "these checks failed:\n{failures}{REPEAT}. It keeps these files, so if you change how a database is \
+             started, first delete its file"
+        ),
     ))
 }
 
