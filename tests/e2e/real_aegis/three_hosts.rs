@@ -119,7 +119,8 @@ fn follow_tutorial(has_administrator: bool) {
         let screen = run(&hosts[index], &format!("typed '{command}'"));
         if command.contains(" adopt ") {
             let lines = screen.lines().filter(|it| !it.contains("auj_"));
-            assert!(lines.count() <= 15);
+            assert!(lines.count() <= 16);
+            assert_eq!(screen.contains("load balancer checks"), index == 0);
             assert_eq!(screen.matches("[y/N]").count(), 1);
             assert!(!screen.split_once("[y/N]").unwrap().1.contains("warning"));
             assert_eq!(

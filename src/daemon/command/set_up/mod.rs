@@ -193,6 +193,9 @@ async fn describe(adoption: &Adoption, role: Role, mode: Mode) -> Result<BTreeSe
     for warning in &adoption.warnings {
         note!("warning: {warning}");
     }
+    if matches!(role, Role::OnlyHost | Role::FirstHost) {
+        note!("warning: {}", text::HEALTH_CHECKS);
+    }
     // An interrupted run can leave a node that is adopted, but has not joined.
     let mut checked = Vec::new();
     for generated in &adoption.configs {

@@ -14,6 +14,9 @@ pub(crate) const BAD_TOKEN: &str = "the cluster rejected the join token, which i
 pub(crate) const HAS_OWN_CLUSTER: &str = "this host has started a cluster of its own, so it cannot join another. Run \
     `aegis-updates node leave`, and repeat this command";
 pub(crate) const TOKENS_FOLLOW: &str = "Within an hour, run `aegis-updates adopt --set-up --join` on each other host, and paste its token:";
+/// A restart holds a balancer's health checks like any client, and a host cannot tell the two apart.
+pub(crate) const HEALTH_CHECKS: &str =
+    "if a load balancer checks Aegis's port, turn that off; see docs/guides/balancers.md";
 pub(crate) const IF_NO_HOST_JOINS: &str =
     "If no other host will join, run `aegis-updates node arm --all` instead.";
 
