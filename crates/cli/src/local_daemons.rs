@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_os::{
-    DEFAULT_SOCKET, Daemon, DaemonIdentity, files, list_configs, read_daemon,
+    DEFAULT_SOCKET, Daemon, DaemonIdentity, files, list_configs, read_daemon, shell_quote,
 };
 
 use crate::exit::Failure;
@@ -99,7 +99,7 @@ fn describe_choices(daemons: &[Daemon]) -> String {
             let DaemonIdentity { cluster, node } = identity;
             format!(
                 "    --endpoint unix:{}  # {node} in cluster {cluster}",
-                socket.display()
+                shell_quote(&socket.to_string_lossy())
             )
         },
     ));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api::client::UploadQuery;
 use aegis_updates_api::releases::{Artifact, Release, Releases};
-use aegis_updates_host_os::{digest_of, run_blocking};
+use aegis_updates_host_os::{digest_of, run_blocking, shell_quote};
 use aegis_updates_host_release::{RELEASE_MAX, archive, offline};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::version;
@@ -93,8 +93,8 @@ async fn send(
         inspection.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
     // Reject a repository archive from which the release could not be extracted.
     if extracted.is_none() && offline::metadata(&file).is_ok() {
-        let (display_path, is_signed) = (file.display(), signed_digest.is_some());
-        return Err(Failure::usage(if is_signed {
+        let display_path = shell_quote(&file.to_string_lossy());
+        return Err(Failure::usage(if signed_digest.is_some() {
             format!(
                 "{display_path} does not contain the file of release {version}; \
                  include the repository's `targets` directory in the archive"
@@ -163,7 +163,7 @@ fn find_in_repository(
     signed_digest: Option<Digest>,
 ) -> Result<PathBuf, Failure> {
     let not_found = || {
-        let repository = repository.display();
+        let repository = shell_quote(&repository.to_string_lossy());
         Failure::usage(format!(
             "{repository} contains no release {version} that is known to this cluster; \
              run `aegis-updates release archive import {repository}`"

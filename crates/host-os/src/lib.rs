@@ -59,6 +59,8 @@ pub mod tcp {
     };
 }
 
+pub use aegis_updates_model::base::shell::shell_quote;
+
 // Running other programs.
 pub use self::process::subprocess::{
     Error as SubprocessError, program_error, program_error_in, run as run_subprocess, run_locked,
@@ -67,7 +69,6 @@ pub use self::system::output::capture as capture_output;
 pub use self::system::session::{
     Owner, ResourceLimits, as_user, kill_group, set_new_session, spawn as spawn_session,
 };
-pub use self::system::shell::shell_quote;
 pub use self::system::tools::{describe_failure, run_ip, run_tool, tool_command};
 pub use self::system::users::{lookup as look_up_user, of_process as user_of_process};
 

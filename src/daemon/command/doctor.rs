@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Format, output};
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_server::adopt::installed_paths;
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::{DaemonUnit, EXPORT_CHECK, doctor};
@@ -60,7 +61,7 @@ pub(crate) async fn doctor(path: &Path, format: Format) -> Exit {
     for other in others {
         note!(
             "This host has another daemon. To check it, run `aegis-updates doctor --config {}`",
-            other.display()
+            shell_quote(&other.to_string_lossy())
         );
     }
     if checks.iter().any(|check| check.status == Status::Fail) {

@@ -1,6 +1,7 @@
 //! Explains the hosts whose disk is full or read-only.
 
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::fleet::disk::{Cause, DiskFault};
 use aegis_updates_model::fleet::view::{ClusterView, Host};
 
@@ -30,6 +31,6 @@ fn wait(name: &NodeName, host: &Host, fault: &DiskFault) -> Wait {
     };
     Wait::needs_operator("disk_unwritable", name, detail).help(
         format!("on {name}, {remedy} this file system"),
-        format!("{program} '{}'", directory.replace('\'', r"'\''")),
+        format!("{program} {}", shell_quote(directory)),
     )
 }

@@ -1,6 +1,7 @@
 //! The warnings about a database handover that an operator sees before and after a plan.
 
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::fleet::handover::{Handover, Standing};
 use aegis_updates_model::fleet::view::{ClusterView, Host};
 
@@ -90,7 +91,7 @@ fn failure(view: &ClusterView, name: &NodeName, handover: &Handover) -> Option<W
             )
             .help(
                 format!("on {name}, to keep the current primary"),
-                format!("rm '{}'", handover.file.replace('\'', r"'\''")),
+                format!("rm {}", shell_quote(&handover.file)),
             ),
     )
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::shell::shell_quote;
 
 use super::daemon_unit::{LocalCommand, UnitAction};
 use super::wait::Help;
@@ -86,6 +87,8 @@ impl fmt::Display for Remedy {
                 format!("roll {version}{downgrade}{drift}")
             }
             Self::RollFile { version, file } => {
+                // The database reports the version, so it can be any text.
+                let version = shell_quote(version);
                 format!("roll {version} --file {file} --allow-drift")
             }
             Self::RollFixed => "roll VERSION".to_owned(),
@@ -111,6 +114,18 @@ impl fmt::Display for Remedy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reported_version_is_quoted() {
+        let remedy = Remedy::RollFile {
+            version: "1.0 (beta)".to_owned(),
+            file: "/opt/db".to_owned(),
+        };
+        assert_eq!(
+            remedy.to_string(),
+            "aegis-updates roll '1.0 (beta)' --file /opt/db --allow-drift"
+        );
+    }
 
     #[test]
     fn remedy_is_not_serialized() {

@@ -1,5 +1,6 @@
 //! Reports that automatic rolls wait after the restore of an older backup.
 
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::releases::repository::Repository;
 
 use super::wait::{Wait, WaitKind};
@@ -20,6 +21,6 @@ pub(super) fn wait(state: &State) -> Option<Wait> {
 
 /// Returns the command that repeats the repository's window, or `None` if it has none.
 pub fn confirm_command(repository: &Repository) -> Option<String> {
-    let window = repository.window.as_ref()?;
-    Some(format!("aegis-updates policy set --window '{window}'"))
+    let window = shell_quote(&repository.window.as_ref()?.to_string());
+    Some(format!("aegis-updates policy set --window {window}"))
 }

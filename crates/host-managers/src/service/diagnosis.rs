@@ -1,6 +1,8 @@
 //! The checks and the advice for operators that depend on a running database's process manager. All
 //! functions block.
 
+use aegis_updates_host_os::shell_quote;
+
 use super::detect::{DetectedManager, detect_manager};
 use super::pm2::{self, App};
 use super::systemd::{drop_in_command, find_rival};
@@ -49,7 +51,7 @@ pub fn check_no_rival_unit(pid: u32, port: u16, port_flags: &[&str]) -> Option<S
     if detect_manager(pid).is_service() {
         return None;
     }
-    let unit = find_rival(pid, port, port_flags)?;
+    let unit = shell_quote(&find_rival(pid, port, port_flags)?);
     Some(format!(
         "the database on port {port} (PID {pid}) was not started by {unit}, which would start it too and take its \
          port during a restart. Run `systemctl disable --now {unit}`, or replace the process with that unit before \

@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use aegis_updates_fail_point::fail_point;
 use aegis_updates_model::base::format::Versioned;
+use aegis_updates_model::base::shell::shell_quote;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::files::{self, io_context};
@@ -31,7 +32,7 @@ pub enum Error {
         "cluster {owner} manages this database, but the daemon's data directory belongs to cluster {asked}; \
          nothing was changed. Check that `node.data_dir` is not from another host or cluster. Only if cluster \
          {owner} is permanently gone, run `rm {}`",
-        .marker.display()
+        shell_quote(&.marker.to_string_lossy())
     )]
     Foreign {
         marker: PathBuf,

@@ -8,7 +8,6 @@ pub(crate) mod mutex;
 pub(crate) mod output;
 pub(crate) mod parallel;
 pub(crate) mod session;
-pub(crate) mod shell;
 pub(crate) mod spans;
 pub(crate) mod tools;
 pub(crate) mod users;

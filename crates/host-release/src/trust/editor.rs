@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::releases::manifest::Manifest;
 use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
@@ -323,7 +324,7 @@ impl LocalRepository {
             bail!(
                 "the repository's root expired at {expires}, so no cluster would accept this. Renew it with \
                  `aegis-updates release rotate {} --root-key FILE --key FILE`",
-                self.directory.display()
+                shell_quote(&self.directory.to_string_lossy())
             );
         }
         let version = next_version(&repository);

@@ -9,7 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::json_file;
+use aegis_updates_host_os::{json_file, shell_quote};
 use serde::{Deserialize, Serialize};
 
 use super::SupervisorSettings;
@@ -85,7 +85,7 @@ pub(crate) fn missing_data(settings: &SupervisorSettings) -> Option<String> {
          that, or run `rm {}` to start without the data",
         directory.display(),
         before.mount_point.display(),
-        record_path(settings).display()
+        shell_quote(&record_path(settings).to_string_lossy())
     ))
 }
 

@@ -19,4 +19,5 @@ pub mod msgpack;
 pub mod nullable;
 pub mod quorum_math;
 pub mod shared;
+pub mod shell;
 pub mod version;

@@ -11,6 +11,7 @@ use url::Url;
 use crate::base::address::redact_url;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
+use crate::base::shell::shell_quote;
 
 /// The URL allowlist. An empty list allows nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -149,12 +150,7 @@ impl Origins {
             .chain(&new_entry)
             .map(ToString::to_string);
         let entries: Vec<_> = entries.collect();
-        let mut list = entries.join(",");
-        // A redirect's target comes from a remote server, and a URL may contain shell syntax.
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-:,%".contains(it);
-        if !list.chars().all(is_plain) {
-            list = format!("'{}'", list.replace('\'', r"'\''"));
-        }
+        let list = shell_quote(&entries.join(","));
         format!("aegis-updates cluster set --url-allow {list}")
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use aegis_updates_host_database::AdapterError;
 use aegis_updates_host_database::http::{CommandRunner, Environment};
 use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::shell_quote;
 
 use super::host::{Error, lookup_user, read_environment};
 use crate::config::database::{Database, Http, Manager};
@@ -60,7 +61,7 @@ fn read_secrets(path: &Path) -> Result<Environment, Error> {
             path: path.to_owned(),
             why: format!(
                 "is accessible to other users. Run `chmod 600 {}`",
-                path.display()
+                shell_quote(&path.to_string_lossy())
             ),
         }));
     }

@@ -17,6 +17,7 @@ use aegis_updates_api::releases::{
 use aegis_updates_cluster::journal::messages::describe_schedule;
 use aegis_updates_host_release::offline;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::plans::version;
 use aegis_updates_model::releases::platform;
 use anyhow::{Context as _, bail};
@@ -195,7 +196,7 @@ async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
         } => {
             let packed = offline::pack(&directory, &version, &out).await;
             packed.map_err(Failure::usage)?;
-            let out = out.display();
+            let out = shell_quote(&out.to_string_lossy());
             note!(
                 "exported {version} to {out}; import it into the cluster with \
                  `aegis-updates release archive import {out}`"

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 pub(crate) use add::check_binary_or_archive;
 use aegis_updates_host_release::{LocalRepository, keys, publish_repository};
 use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::plans::version;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
@@ -288,7 +289,7 @@ pub(crate) async fn run_publisher_command(
                  `aegis-updates release rotate {} --root-key FILE --key FILE`",
                 signing.lasts,
                 format_duration(root_left_ms),
-                directory.display()
+                shell_quote(&directory.to_string_lossy())
             ))
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use aegis_updates_host_database::aegis::AEGIS_PORT_FLAGS;
 use aegis_updates_host_managers::check_no_rival_unit;
 use aegis_updates_host_managers::systemd::unit_of;
-use aegis_updates_host_os::{Install, files, free_space, proc};
+use aegis_updates_host_os::{Install, files, free_space, proc, shell_quote};
 use aegis_updates_host_release::{release_dirs, require_writable};
 use rustix::fs::StatVfsMountFlags;
 
@@ -122,7 +122,7 @@ fn check_config_permissions(path: &Path) -> Option<String> {
     let is_trusted_owner = owner == 0 || owner == rustix::process::geteuid().as_raw();
     // 0o022 is write permission for the group and for others.
     (mode & 0o022 != 0 || !is_trusted_owner).then(|| {
-        let path = path.display();
+        let path = shell_quote(&path.to_string_lossy());
         format!("other users can modify {path}, which specifies commands that the daemon runs. Run `chown root {path}; chmod go-w {path}`")
     })
 }

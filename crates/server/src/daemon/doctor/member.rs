@@ -14,7 +14,7 @@ use aegis_updates_api::plan::PlanNode;
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_cluster::advice::wait_reasons::{REMOVED_MEMBER, Wait, WaitKind};
-use aegis_updates_host_os::{DEFAULT_SOCKET, proc};
+use aegis_updates_host_os::{DEFAULT_SOCKET, proc, shell_quote};
 use aegis_updates_model::base::duration::{Millis, format_duration};
 use aegis_updates_model::base::limits::RECONNECT_GRACE;
 use aegis_updates_model::forecast::STRANDED_WRITES;
@@ -209,7 +209,10 @@ pub(super) async fn check_quorum(config: &Config, path: &Path) -> Option<String>
         let socket = &config.node.control_socket;
         let endpoint = match socket == Path::new(DEFAULT_SOCKET) {
             true => String::new(),
-            false => format!(" --endpoint unix:{}", socket.display()),
+            false => format!(
+                " --endpoint unix:{}",
+                shell_quote(&socket.to_string_lossy())
+            ),
         };
         return Some(format!("{detail}. Run `aegis-updates status{endpoint}`"));
     }

@@ -10,3 +10,21 @@ pub fn shell_quote(word: &str) -> String {
         format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_words_stay_unquoted() {
+        for (word, quoted) in [
+            ("/opt/db-1.0+a", "/opt/db-1.0+a"),
+            ("", "''"),
+            ("R&D builds", "'R&D builds'"),
+            ("$(id)", "'$(id)'"),
+            ("it's", r"'it'\''s'"),
+        ] {
+            assert_eq!(shell_quote(word), quoted);
+        }
+    }
+}
