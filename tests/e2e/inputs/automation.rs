@@ -57,9 +57,10 @@ async fn every_outcome_is_one_json_document() {
         (
             "retried job",
             r#"mint 1.1.0 good; job=(roll 1.1.0 --file good --soak 5s --drain-grace 0s --ready-settle 0s)
-            document 'code == 6 and d["code"] == "still_running"' "${job[@]}" --timeout 1500ms
+            document 'code == 6 and d["code"] == "still_running" and d["changed"]' "${job[@]}" --timeout 1500ms
             document 'code == 3' status --check; document 'code == 3' "${job[@]}" --nodes n1
-            document 'code == 0 and d["plan"]["id"] == "p-2"' "${job[@]}"; document 'code == 0' "${job[@]}""#,
+            document 'code == 0 and d["plan"]["id"] == "p-2" and not d["changed"]' "${job[@]}"
+            document 'code == 0 and d["plan"] is None and not d["changed"]' "${job[@]}""#,
         ),
     ];
     run_json_cases(&cluster().await, &cases).await;

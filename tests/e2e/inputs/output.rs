@@ -37,7 +37,8 @@ async fn output_is_complete_and_safe() {
         ),
         (
             "nothing to do",
-            r#"cp $INSTALLED same; roll 1.0.0 --file same -o json > out.json; python3 -m json.tool out.json"#,
+            r#"cp $INSTALLED same; roll 1.0.0 --file same -o json > out.json; python3 -m json.tool out.json
+            grep -q '"plan": null' out.json; grep -q '"changed": false' out.json"#,
         ),
         (
             "control characters",

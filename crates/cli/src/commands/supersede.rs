@@ -11,6 +11,7 @@ use aegis_updates_model::base::ids::PlanId;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::follow::watch;
+use crate::output::report;
 use crate::plan_flow::forecast::KnownRefusal;
 use crate::plan_flow::obstacles::StagingObstacle;
 use crate::plan_flow::prompt::blockers;
@@ -88,7 +89,7 @@ async fn cancel_active_plan(session: &Session, body: &CreatePlan) -> Result<(), 
     confirm::yes_no(session, &format!("Cancel {id} ({})?", summary.headline))?;
     // Discard the cancelled plan's exit code. The command's result is that of the new plan.
     let request = session.client.cancel_plan(&id);
-    watch::post_and_watch(session, request, |_| PlanStatus::Cancelled)
-        .await
-        .map(drop)
+    watch::post_and_watch(session, request, |_| PlanStatus::Cancelled).await?;
+    report::record_changed(true);
+    Ok(())
 }

@@ -22,6 +22,8 @@ struct Report {
     text: Vec<String>,
     /// The fields of the command's first error, as in an API error response.
     error: Option<Value>,
+    /// Whether the command created or cancelled a plan, if it has recorded that.
+    changed: Option<bool>,
     last_note: String,
     has_streamed: bool,
 }
@@ -60,6 +62,11 @@ pub(super) fn record_stream() {
 
 pub(super) fn record_note(text: &str) {
     update(|report| text.clone_into(&mut report.last_note));
+}
+
+/// Adds the field `changed`. Once it is true, it stays true.
+pub(crate) fn record_changed(changed: bool) {
+    update(|report| report.changed = report.changed.max(Some(changed)));
 }
 
 /// Records an object with the field `error`, and optionally `code`, `details` and `remedy`.
@@ -102,6 +109,9 @@ impl Report {
             document
                 .entry("code")
                 .or_insert_with(|| exit.describe().0.into());
+        }
+        if let Some(changed) = self.changed {
+            document.insert("changed".to_owned(), changed.into());
         }
         document.insert("success".to_owned(), (exit == Exit::Reached).into());
         document.into()

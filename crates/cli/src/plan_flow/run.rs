@@ -12,6 +12,7 @@ use aegis_updates_api::plans::{
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::plans::spec::Kind;
+use serde_json::Value;
 
 use super::approval;
 use super::forecast::{KnownRefusal, Omission, print_advice_after, warn_of_consent};
@@ -20,8 +21,8 @@ use super::prompt::{is_up_to_date, previewed};
 use crate::exit::{Exit, Failure};
 use crate::follow::{findings, review};
 use crate::globals::Format;
-use crate::output::plan;
 use crate::output::term::note;
+use crate::output::{plan, report};
 use crate::session::{CommandResult, Session};
 use crate::{confirm, output};
 
@@ -47,6 +48,7 @@ pub(crate) async fn run_plan(
         note!(
             "{running} is already rolling this release on these nodes, with the options that it was given"
         );
+        report::record_changed(false);
         return follow(session, &running.to_string(), detach).await;
     }
     let mut description = describe_preview(&preview)?;
@@ -91,7 +93,10 @@ pub(crate) async fn run_plan(
                 "the file from {by} was reused without checking for a newer build. To roll a new build of this version, add `--url URL` or `--file FILE`"
             );
         }
-        output::print_for_programs(session.globals.output, &preview);
+        let mut document = output::value(&preview);
+        document["plan"] = Value::Null;
+        output::print_for_programs(session.globals.output, &document);
+        report::record_changed(false);
         return Ok(Exit::Reached);
     }
     let nodes = preview
@@ -110,7 +115,9 @@ pub(crate) async fn run_plan(
         }
         None => confirm::yes_no(session, "Continue?").map(|()| None)?,
     };
-    let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
+    let started = create_and_execute(session, body, &preview, detach).await?;
+    report::record_changed(true);
+    let Some(id) = started else {
         return Ok(Exit::NeedsOperator);
     };
     if detach {
@@ -141,7 +148,9 @@ async fn erase(session: &Session, mut body: CreatePlan, omission: &Omission) -> 
     let models = BTreeSet::from_iter(nodes.flat_map(|it| it.forecast.erases.iter().cloned()));
     body.accept_loss.extend(models);
     let preview: Preview = session.client.preview_plan(&body).await?;
-    match create_and_execute(session, body, &preview, false).await? {
+    let started = create_and_execute(session, body, &preview, false).await?;
+    report::record_changed(true);
+    match started {
         Some(id) => follow(session, &id, false).await,
         None => Ok(Exit::NeedsOperator),
     }
