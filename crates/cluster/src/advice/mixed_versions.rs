@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::shell::shell_quote;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::observation::IntentResult;
+use aegis_updates_model::plans::origins::upload_url;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::{Binary, Release};
-use aegis_updates_model::plans::version::{is_older, is_same};
+use aegis_updates_model::plans::version::{is_older, is_same, parse_reported};
 use aegis_updates_model::releases::quarantine::Quarantine;
 
 use super::remedy::Remedy;
@@ -24,6 +26,7 @@ use crate::state_machine::commands::plan::roll_back_plan::{
 use crate::state_machine::quarantine::distinguishing_digest;
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
+use crate::state_machine::validation::check_url;
 use crate::state_machine::{breaking_changes, no_return};
 
 /// The most remedies to suggest. A longer list does not help during an incident.
@@ -97,7 +100,10 @@ pub(crate) fn suggest(
     }
     // Then add the releases that some node runs, unless they are revoked or older than an
     // irreversible one.
-    let releases = running_releases(&updates, node_binaries).into_iter();
+    let restored = restored_release(state, &updates, node_binaries);
+    let releases = restored
+        .iter()
+        .chain(running_releases(&updates, node_binaries));
     for release in releases.chain(last_good_release(state, &updates, node_binaries)) {
         let quarantine = state.quarantine.get(&release.sha256);
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
@@ -249,12 +255,7 @@ fn roll_forward_remedy(
         _ => format!("to roll {version} to all nodes"),
     };
     let mut help = remedy.help(when);
-    // The version alone selects its newest upload or plan.
-    let planned = state.plans.values().flat_map(|plan| &plan.release);
-    let mut builds = planned.chain(state.uploads.values().map(|it| &it.release));
-    if builds.any(|it| it.has_version(version) && it.sha256 != release.sha256) {
-        help.command += &format!(" --sha256 {}", release.sha256);
-    }
+    help.command += &source_flags(state, release);
     // A new roll does not inherit the earlier plan's `--back-up-data`.
     let requested = Release {
         back_up_data: false,
@@ -262,6 +263,64 @@ fn roll_forward_remedy(
     };
     add_breaking_flags(state, &requested, &mut help);
     (rank, version.to_string(), help)
+}
+
+/// Returns the releases of all plans and uploads.
+fn known_releases(state: &State) -> impl Iterator<Item = &Release> {
+    let planned = state.plans.values().flat_map(|plan| &plan.release);
+    planned.chain(state.uploads.values().map(|it| &it.release))
+}
+
+/// Returns the flags with which `roll` finds `release`. The version alone selects its newest upload
+/// or plan.
+fn source_flags(state: &State, release: &Release) -> String {
+    let Release {
+        version,
+        url,
+        sha256,
+        ..
+    } = release;
+    let is_other_build = |it: &Release| it.has_version(version) && it.sha256 != *sha256;
+    if !known_releases(state).any(|it| it.sha256 == *sha256) {
+        if !state.head.distribution.sharing.enabled || check_url(state, url).is_err() {
+            " --url URL".to_owned()
+        } else if state.repositories.is_empty() {
+            format!(" --url {} --sha256 {sha256}", shell_quote(url))
+        } else {
+            " --file FILE".to_owned()
+        }
+    } else if known_releases(state).any(is_other_build) {
+        format!(" --sha256 {sha256}")
+    } else {
+        String::new()
+    }
+}
+
+/// Returns the release that the rollback of the newest update restored, if a node outside that update
+/// still runs the rejected one. No rollback covers such a node, for example one that joined later.
+fn restored_release(
+    state: &State,
+    updates: &[&Plan],
+    binaries: &BTreeMap<&NodeName, Digest>,
+) -> Option<Release> {
+    let newest = newest_update(state)?.id;
+    let update = updates.iter().find(|plan| plan.id == newest)?;
+    let rejected = update.release.as_ref()?.sha256;
+    if !binaries.values().any(|it| *it == rejected) || !unfinished_targets(state, update).is_empty()
+    {
+        return None;
+    }
+    let (name, target) = update.nodes.iter().find_map(|(name, node)| {
+        let target = node.rollback_target.as_ref()?;
+        let is_restored = node.permitted && binaries.get(name) == Some(&target.digest);
+        (is_restored && target.digest != rejected).then_some((name, target))
+    })?;
+    if let Some(known) = known_releases(state).find(|it| it.sha256 == target.digest) {
+        return Some(known.clone());
+    }
+    // A member serves the previous binaries that it keeps as it does an upload.
+    let version = parse_reported(&target.version)?;
+    Some(Release::plain(version, upload_url(name), target.digest))
 }
 
 /// Completes a suggested roll of `release` that crosses a breaking change.

@@ -311,6 +311,37 @@ fn mixed_versions_suggest_rollback_and_roll() {
 }
 
 #[test]
+fn node_that_joined_after_a_rolled_back_update_is_offered_the_restored_release() {
+    let mut fixture = Fixture::with_nodes(3);
+    set_running(&mut fixture, 1, "1.0.0", b"old");
+    set_running(&mut fixture, 2, "1.0.0", b"old");
+    set_running(&mut fixture, 3, "1.1.0", b"new");
+    fixture.node(3).database.version = Some("1.1.0".to_owned());
+    fixture.mark_updated([1, 2]);
+    fixture.plan().status = Status::Completed;
+    fixture.plan().nodes.remove(&name(3));
+    let mut rollback = fixture.plan().clone();
+    rollback.rolls_back = Some(rollback.id);
+    rollback.id.0 += 1;
+    (rollback.kind, rollback.release) = (Kind::Rollback, None);
+    fixture.state.plans.insert(rollback);
+    let downgrade = "aegis-updates roll 1.0.0 --allow-downgrade";
+    let from_url = format!("{downgrade} --url URL");
+    assert_eq!(
+        commands(&single_wait(&fixture)),
+        [from_url.as_str(), "aegis-updates roll 1.1.0"]
+    );
+
+    let cluster = fixture.state.head.cluster.as_mut().unwrap();
+    cluster.settings.url_allow = vec!["upload://".to_owned()];
+    let from_member = format!(
+        "{downgrade} --url upload://n1 --sha256 {}",
+        Digest::of(b"old")
+    );
+    assert_eq!(commands(&single_wait(&fixture))[0], from_member);
+}
+
+#[test]
 fn roll_advice_warns_about_nodes_that_were_left_out() {
     let mut fixture = Fixture::with_nodes(3);
     set_running(&mut fixture, 1, "1.1.0", b"new");
