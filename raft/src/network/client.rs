@@ -48,6 +48,11 @@ use crate::types::{SnapshotMetaRecord, Types, Vote};
 /// link.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// A replication request gets this much more time for each full step of its size, which allows for
+/// 4 Mbit/s. Otherwise a large entry would time out at every attempt, and block all later ones.
+const APPEND_STEP_TIME: Duration = Duration::from_millis(500);
+const APPEND_STEP_BYTES: usize = 256 << 10;
+
 type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// The factory for `PeerLink`s, and the state that they share.
@@ -381,6 +386,12 @@ impl PeerLink {
         } = &self.network;
         let not_sent = |error: &dyn std::fmt::Display| CallError::NotSent(error.to_string());
         let body = Bytes::from(encode(message).map_err(|error| not_sent(&error))?);
+        let time_limit = match kind {
+            MessageKind::Append => {
+                time_limit + APPEND_STEP_TIME * (body.len() / APPEND_STEP_BYTES) as u32
+            }
+            _ => time_limit,
+        };
         let known_report = disk.upgrade().map_or(0, |disk| disk.peer_report(self.to));
         let request = Request::builder().method(Method::POST).uri(path);
         let request = request

@@ -27,6 +27,7 @@ pub(crate) mod remedy;
 mod repeated_crashes;
 mod replaced_binaries;
 pub mod repository_expiry;
+pub mod repository_polls;
 pub mod restored_policy;
 pub mod restores;
 mod scopes;

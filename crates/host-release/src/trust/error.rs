@@ -43,6 +43,9 @@ pub enum Error {
         role: RoleType,
         at: String,
     },
+    /// The metadata is valid, but a cluster cannot store it.
+    #[error("the repository metadata is too large: {size} bytes (the limit is {limit})")]
+    TooLarge { size: usize, limit: usize },
     #[error("{digest} is not a signed release in {url}")]
     Unsigned { digest: Digest, url: String },
     #[error("the release is signed as version {signed}, but {asked} was requested")]
@@ -80,6 +83,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns whether a size limit stopped the download or the storing of the metadata.
+    pub fn is_too_large(&self) -> bool {
+        matches!(self, Self::TooLarge { .. }) || self.code() == "metadata_endless"
+    }
+
     /// Returns a stable `snake_case` code that identifies the error.
     pub const fn code(&self) -> &'static str {
         match self {
@@ -90,6 +98,7 @@ impl Error {
             Self::RootMismatch { .. } => "other_root",
             Self::Untrusted { code, .. } => code,
             Self::Expired { .. } => "metadata_expired",
+            Self::TooLarge { .. } => "metadata_too_large",
             Self::Unsigned { .. } => "release_unsigned",
             Self::VersionMismatch { .. } => "other_version",
             Self::Revoked { .. } => "revoked",

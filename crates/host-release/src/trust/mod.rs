@@ -14,6 +14,7 @@ pub(crate) mod editor;
 mod error;
 pub(crate) mod keys;
 pub(crate) mod offline;
+mod packing;
 pub(crate) mod publish;
 mod root;
 pub(crate) mod transport;
@@ -137,7 +138,7 @@ impl Keyring {
         }
         let repository = repository.ok_or(Error::NoRepository)?;
         // Verify the metadata that is stored in the Raft log.
-        let stored = MetadataSource::InMemory(repository.metadata.files.clone().into());
+        let stored = MetadataSource::stored(&repository.metadata)?;
         let datastore = self.directory.join(METADATA);
         let policy = self.attestation_policy()?;
         let read = verify::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
@@ -200,6 +201,11 @@ impl Keyring {
         let mut read =
             verify::read(trusted_root, repository, files, datastore, &policy, wall_ms).await?;
         read.allows_unsigned = self.allows_unsigned;
+        let unpacked = Repository {
+            metadata: read.metadata,
+            ..repository.clone()
+        };
+        read.metadata = run_blocking(move || packing::pack(unpacked)).await?;
         Ok(read)
     }
 

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::limits::METADATA_SIZE_MAX;
+use aegis_updates_model::base::limits::TARGETS_SIZE_MAX;
 use anyhow::{Context as _, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -47,6 +47,9 @@ pub fn metadata(copy: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let result = archive::for_each_file(&file, |name, bytes| {
         if let Some(name) = metadata_file_name(name) {
             files.insert(name, read_metadata_text(bytes)?);
+            // Each edit of the repository leaves a targets file, and together they can take gigabytes.
+            let names = newest(files.keys().cloned());
+            files.retain(|name, _| names.contains(name));
         }
         // `None` continues with the next file.
         Ok(None::<()>)
@@ -57,11 +60,7 @@ pub fn metadata(copy: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             "{copy_name} is not a release repository; the archive must contain the `metadata` and `targets` directories"
         );
     }
-    let names = newest(files.keys().cloned());
-    Ok(names
-        .into_iter()
-        .filter_map(|name| files.remove_entry(&name))
-        .collect())
+    Ok(files)
 }
 
 /// Returns the digests of the release files in an offline copy. They are taken from the file names
@@ -128,14 +127,14 @@ fn metadata_file_name(path: &Path) -> Option<String> {
     (is_in_metadata_dir && name.ends_with(".json")).then(|| name.to_owned())
 }
 
-/// Reads one metadata file. Fails if it alone exceeds the cluster's limit for all metadata.
+/// Reads one metadata file. Fails if it exceeds the limit for the largest one.
 fn read_metadata_text(bytes: &mut dyn Read) -> io::Result<String> {
     let mut read_metadata_text = String::new();
-    let size_max = METADATA_SIZE_MAX as u64;
+    let size_max = TARGETS_SIZE_MAX as u64;
     bytes
         .take(size_max + 1)
         .read_to_string(&mut read_metadata_text)?;
-    if read_metadata_text.len() > METADATA_SIZE_MAX {
+    if read_metadata_text.len() > TARGETS_SIZE_MAX {
         Err(io::Error::other(
             "the repository metadata exceeds the cluster's size limit",
         ))

@@ -9,6 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_host_os::MutexExt as _;
+use aegis_updates_model::base::limits::TARGETS_SIZE_MAX;
+use aegis_updates_model::releases::breaking_changes::is_targets_file;
+use aegis_updates_model::releases::repository::Metadata;
 use futures_util::stream::once;
 use tough::{Bytes, Transport, TransportError, TransportErrorKind, TransportStream, async_trait};
 use url::Url;
@@ -23,6 +26,11 @@ const LIMITS: Limits = Limits {
     slowest_rate: 4 << 10,
     window: Duration::from_secs(2),
     deadline: Duration::from_secs(5),
+};
+const TARGETS_LIMITS: Limits = Limits {
+    size_max: TARGETS_SIZE_MAX as u64,
+    deadline: Duration::from_secs(20),
+    ..LIMITS
 };
 
 /// A source of repository metadata files.
@@ -39,6 +47,11 @@ pub enum MetadataSource {
 }
 
 impl MetadataSource {
+    /// Reads the metadata that the cluster state holds.
+    pub fn stored(metadata: &Metadata) -> Result<Self, super::Error> {
+        Ok(Self::InMemory(super::packing::unpack(metadata)?.into()))
+    }
+
     pub fn from_client(client: Client) -> Self {
         Self::Fetched {
             client: Arc::new(client),
@@ -73,7 +86,12 @@ impl MetadataSource {
             } => {
                 let origin = client.at(url.as_str());
                 let origin = origin.map_err(|error| transport_error(error.into()))?;
-                let bytes = read_to_vec(&origin, &LIMITS)
+                let limits = if is_targets_file(name) {
+                    TARGETS_LIMITS
+                } else {
+                    LIMITS
+                };
+                let bytes = read_to_vec(&origin, &limits)
                     .await
                     .map_err(|error| match error {
                         // Object stores return 403 for a missing file.

@@ -8,14 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::text::{described_as_text, serde_as_text};
 
-/// The maximum encoded length, which equals the limit on a request body.
-const LENGTH_MAX: usize = 1 << 20;
+/// The maximum encoded length. The longest value is the release repository's row in a backup.
+const LENGTH_MAX: usize = 8 << 20;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Base64(Vec<u8>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the value is not valid base64 or is longer than 1 MiB")]
+#[error("the value is not valid base64 or is longer than 8 MiB")]
 pub struct Malformed;
 
 serde_as_text!(Base64);

@@ -104,9 +104,13 @@ pub const REQUEST_KEY_LENGTH_MAX: usize = 255;
 /// How long an idempotency key is stored.
 pub const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
 pub const REASON_LENGTH_MAX: usize = 1_000;
-/// A release repository's metadata must fit in one log entry. This is enough for a thousand
-/// releases.
+/// The size of a release repository's metadata, apart from its targets file.
 pub const METADATA_SIZE_MAX: usize = 512 << 10;
+/// The size of a repository's targets file. A release with two certificates takes about 3 KB.
+pub const TARGETS_SIZE_MAX: usize = 16 << 20;
+/// The compressed size of that file, which is part of one log entry. Such a release takes about
+/// 450 bytes.
+pub const PACKED_TARGETS_SIZE_MAX: usize = 1_536 << 10;
 /// The length of a version that is requested, or that a database reports.
 pub(crate) const VERSION_LENGTH_MAX: usize = 255;
 pub const URL_LENGTH_MAX: usize = 2_048;

@@ -1,7 +1,7 @@
 //! The hard forks and changes of data format that a repository's releases declare.
 //!
 //! A declaration also binds a roll that skips its release. The declarations are read from the signed
-//! metadata itself, so they do not depend on which build stored that metadata.
+//! targets file, at the latest when that file is packed for the log.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -52,6 +52,9 @@ struct TargetsFile {
 /// A release counts even if it cannot be installed, for example because it is revoked, superseded
 /// or a pre-release. Its successors still contain the change.
 pub fn declared(metadata: &Metadata, product: &str) -> BTreeSet<BreakingChange> {
+    if let Some(packed) = &metadata.packed_targets {
+        return packed.breaking_changes.clone();
+    }
     let files = metadata.files.iter();
     let files = files.filter(|(name, _)| is_targets_file(name));
     let files = files.filter_map(|(_, text)| serde_json::from_str::<TargetsFile>(text).ok());
@@ -67,7 +70,7 @@ pub fn declared(metadata: &Metadata, product: &str) -> BTreeSet<BreakingChange> 
 }
 
 /// Matches `targets.json` and `VERSION.targets.json`.
-fn is_targets_file(name: &str) -> bool {
+pub fn is_targets_file(name: &str) -> bool {
     let prefix = name.strip_suffix("targets.json");
     prefix.is_some_and(|prefix| prefix.chars().all(|it| it.is_ascii_digit() || it == '.'))
 }

@@ -22,6 +22,9 @@ struct Signed {
 /// Returns each role's expiry in Unix milliseconds. The files were verified before they were stored.
 pub fn expiries(repository: &Repository) -> impl Iterator<Item = (&'static str, u64)> {
     ROLES.into_iter().filter_map(|role| {
+        if let ("targets", Some(packed)) = (role, &repository.metadata.packed_targets) {
+            return Some((role, packed.expires_wall_ms?));
+        }
         let name = format!("{role}.json");
         let files = repository.metadata.files.iter();
         let files = files

@@ -5,10 +5,13 @@
 //! machine only compares metadata versions. Each host verifies the signatures itself.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::breaking_changes::BreakingChange;
 use super::quarantine::Revocation;
+use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::plans::spec::Release;
 use crate::plans::window::Window;
@@ -33,8 +36,14 @@ pub struct Repository {
 /// The signed metadata that links the root to the releases, and a summary of its contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
-    /// The metadata files by name, exactly as they were received.
+    /// The metadata files by name, exactly as they were received, except the one in `packed_targets`.
     pub files: BTreeMap<String, String>,
+    /// `None` if the targets file is in `files`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packed_targets: Option<Arc<PackedTargets>>,
+    /// Whether an administrator supplied the files, because the cluster cannot download them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_imported: bool,
     pub versions: Versions,
     /// The revoked releases, by digest.
     pub revoked: BTreeMap<Digest, Revocation>,
@@ -49,6 +58,18 @@ pub struct Metadata {
     /// The signer's restrictions on automatic rolls, keyed by the digest of an offered release.
     #[serde(default)]
     pub advice: BTreeMap<Digest, Advice>,
+}
+
+/// The targets file, which grows with every release. It is compressed to keep the log entry small, and
+/// summarized so that the state machine never parses it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackedTargets {
+    pub name: String,
+    /// The file, compressed with DEFLATE.
+    pub deflated: Base64,
+    pub expires_wall_ms: Option<u64>,
+    /// The breaking changes that the file declares for the repository's product.
+    pub breaking_changes: BTreeSet<BreakingChange>,
 }
 
 /// A release for which `builder` produced a different binary from the same source.
@@ -107,7 +128,7 @@ impl Versions {
 }
 
 impl Metadata {
-    /// Returns the approximate size in bytes.
+    /// Returns the approximate size in bytes, without `packed_targets`.
     pub fn size(&self) -> usize {
         let files = self.files.iter();
         let files: usize = files.map(|(name, text)| name.len() + text.len()).sum();

@@ -312,7 +312,7 @@ impl LocalHost for DaemonHost {
                     self.client(origins)
                         .map_err(|error| TrustError::Unreadable(format!("{error:#}")))?,
                 ),
-                None => MetadataSource::InMemory(repository.metadata.files.clone().into()),
+                None => MetadataSource::stored(&repository.metadata)?,
             };
             let keyring = &self.paths.keyring;
             keyring.read_repository(&repository, files, wall_ms).await

@@ -32,8 +32,9 @@ const PARSED_FIELDS: [&str; 13] = [
 
 /// Rejects a body with an overlong string. `path` is the request's path.
 pub(super) fn check(path: &str, body: &[u8]) -> Result<(), Problem> {
-    // Only a cluster-state backup exceeds `BODY_MAX`, and it is too large to parse twice.
-    if !(STRING_SIZE_MAX..=BODY_MAX).contains(&body.len()) {
+    // Such a cluster-state backup is too large to parse twice.
+    let is_large_backup = body.len() > BODY_MAX && path.ends_with("/records");
+    if body.len() < STRING_SIZE_MAX || is_large_backup {
         return Ok(());
     }
     let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();

@@ -306,12 +306,12 @@ impl<T: Respond> Respond for WithEtag<T> {
     }
 }
 
-/// Returns the size limit of a JSON body. Only an administrator can restore a backup.
+/// Returns the size limit of a JSON body. Only an administrator can send a backup or a repository's
+/// metadata.
 fn body_max(call: &Call) -> usize {
-    if call.uri.path().strip_prefix(aegis_updates_api::PREFIX) == Some("/records") {
-        BACKUP_SIZE_MAX
-    } else {
-        BODY_MAX
+    match call.uri.path().strip_prefix(aegis_updates_api::PREFIX) {
+        Some("/records" | "/releases" | "/roots") => BACKUP_SIZE_MAX,
+        _ => BODY_MAX,
     }
 }
 

@@ -93,8 +93,6 @@ pub(crate) fn revoke(cluster: &mut TestCluster, version: u64) -> Result<Reply, R
         reason: "it loses writes".to_owned(),
     };
     let metadata = Metadata {
-        disputed: Default::default(),
-        files: BTreeMap::new(),
         versions: Versions {
             root: 1,
             timestamp: version,
@@ -102,8 +100,7 @@ pub(crate) fn revoke(cluster: &mut TestCluster, version: u64) -> Result<Reply, R
             targets: version,
         },
         revoked: BTreeMap::from([(new_binary().digest, revocation)]),
-        offers: Vec::new(),
-        advice: BTreeMap::new(),
+        ..Metadata::default()
     };
     cluster.apply_as_member(1, Command::UpdateMetadata(UpdateMetadata { metadata }))
 }

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use aegis_updates_api::member::Identity;
 use aegis_updates_api::nodes::DatabaseLog;
+use aegis_updates_cluster::advice::repository_polls;
 use aegis_updates_cluster::snapshots::Signed;
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::Piece;
@@ -196,6 +197,8 @@ pub struct MemberService {
     /// Serializes changes to this host's certificates and keys.
     keys_lock: tokio::sync::Mutex<()>,
     notification_failures: notifier::Failures,
+    /// This leader's failed polls of the release repository, since the last successful one.
+    pub(super) poll_failures: Mutex<Option<repository_polls::Failures>>,
 }
 
 impl MemberService {
@@ -215,6 +218,7 @@ impl MemberService {
             membership_lock: tokio::sync::Mutex::new(()),
             keys_lock: tokio::sync::Mutex::new(()),
             notification_failures: notifier::Failures::default(),
+            poll_failures: Mutex::new(None),
         }
     }
 

@@ -185,6 +185,8 @@ pub(crate) async fn read_metadata(
         .await
     {
         Ok(verified) => Ok((verified, None)),
+        // The stored copy is known to be outdated, and may lack a revocation.
+        Err(why @ TrustError::TooLarge { .. }) => Err(why.into()),
         Err(why) => match core.read_repository(repository, MetadataSource::Log).await {
             Ok(verified) => Ok((verified, Some(why.to_string()))),
             Err(_) => Err(why.into()),
@@ -221,7 +223,10 @@ async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Proble
     let verified = call.api.core.read_repository(repository.clone(), source);
     let verified = verified.await?;
     let repository = Repository {
-        metadata: verified.metadata,
+        metadata: Metadata {
+            is_imported: source == MetadataSource::Log,
+            ..verified.metadata
+        },
         ..repository
     };
     let command = commands::TrustRepository { repository };
@@ -234,11 +239,15 @@ async fn import(call: Call, body: ImportMetadata) -> Result<WriteOutcome, Proble
     let repository = call.read().await?.state.repositories.get(&()).cloned();
     let mut repository = repository.ok_or(Refusal::NoRepository)?;
     repository.metadata.files = body.files;
+    repository.metadata.packed_targets = None;
     let verified = call
         .api
         .core
         .read_repository(repository, MetadataSource::Log);
-    let metadata = verified.await?.metadata;
+    let metadata = Metadata {
+        is_imported: true,
+        ..verified.await?.metadata
+    };
     Ok(call.submit(UpdateMetadata { metadata }).await?.into())
 }
 
@@ -248,6 +257,7 @@ impl From<TrustError> for Problem {
         use aegis_updates_host_release::TrustError as Met;
         let message = error.to_string();
         let mut problem = match &error {
+            &Met::TooLarge { size, limit } => Refusal::MetadataTooLarge { size, limit }.into(),
             Met::Superseded { by, .. } => Kind::ReleaseRefused
                 .problem(message)
                 .help(format!("run `aegis-updates roll {by}` instead")),

@@ -10,6 +10,7 @@ use aegis_updates_cluster::advice;
 use aegis_updates_cluster::advice::repository_expiry;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_cluster::state_machine::wall_clock;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::plans::spec::Spec;
 use futures_util::future::BoxFuture;
 
@@ -35,6 +36,8 @@ impl MemberService {
         let repository = state.repositories.get(&());
         let metadata_ms = wall_clock::metadata_time_ms(&state, self.wall_ms());
         waits.extend(repository.and_then(|it| repository_expiry::wait(it, metadata_ms)));
+        let poll_failures = self.poll_failures.locked().clone();
+        waits.extend(poll_failures.and_then(|it| it.wait(repository?)));
         waits.sort_by_key(Wait::urgency);
         LeaderResponse::Known(waits)
     }
