@@ -7,18 +7,22 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use aegis_updates_host_os::files::{entries, parent};
 use aegis_updates_model::base::digest::Digest;
 use anyhow::{Context as _, bail};
 use tempfile::NamedTempFile;
 
+use super::editor::newest;
 use super::keys::digest;
 
 const TIMESTAMP: &str = "metadata/timestamp.json";
 
-/// Copies the new files and returns a one-line summary. Fails without changing anything if `to` has
+/// Copies the new files and returns a one-line summary. Fails without copying anything if `to` has
 /// metadata that `from` lacks.
+///
+/// Like `rsync`, it does not read an old file whose size and modification time match the source's.
 pub fn publish(from: &Path, to: &Path) -> anyhow::Result<String> {
     if !from.join(TIMESTAMP).is_file() {
         bail!(
@@ -27,11 +31,33 @@ pub fn publish(from: &Path, to: &Path) -> anyhow::Result<String> {
             from.display()
         );
     }
-    let differs = |name: &PathBuf| match (digest(&from.join(name)), digest(&to.join(name))) {
-        (Ok(source), Ok(published)) => source != published,
-        _ => from != to,
+    let published = immutable_files(to, "metadata")?;
+    // The files that clients read now are always compared by content. They show whether `from` is a
+    // different copy, even if a build system gives every file the same time.
+    let names = published
+        .iter()
+        .filter_map(|name| name.file_name()?.to_str());
+    let current = newest(names.map(str::to_owned));
+    let differs = |name: &PathBuf| {
+        let (source, target) = (from.join(name), to.join(name));
+        if name == Path::new(TIMESTAMP) {
+            return fs::read(source).ok() != fs::read(target).ok();
+        }
+        let is_current = current.iter().any(|it| name.ends_with(it));
+        if !is_current && stamp(&source).is_some_and(|it| stamp(&target) == Some(it)) {
+            return false;
+        }
+        match (digest(&source), digest(&target)) {
+            (Ok(ours), Ok(theirs)) if ours == theirs => {
+                if let Ok(file) = File::open(&target) {
+                    copy_time(&source, &file);
+                }
+                false
+            }
+            _ => from != to,
+        }
     };
-    if let Some(name) = immutable_files(to, "metadata")?.into_iter().find(differs) {
+    if let Some(name) = published.into_iter().find(differs) {
         bail!(
             "{} comes from another repository or from a newer copy of this one; sign and publish from that copy",
             to.join(name).display()
@@ -72,6 +98,19 @@ fn immutable_files(repository: &Path, subdirectory: &str) -> anyhow::Result<Vec<
     Ok(all.iter().filter_map(relative_path_if_immutable).collect())
 }
 
+/// Returns a file's size and modification time.
+fn stamp(path: &Path) -> Option<(u64, SystemTime)> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.len(), metadata.modified().ok()?))
+}
+
+/// Gives `to` the modification time of `from`. If that fails, the next publication reads both.
+fn copy_time(from: &Path, to: &File) {
+    if let Some((_, modified)) = stamp(from) {
+        let _ = to.set_modified(modified);
+    }
+}
+
 /// Copies a file atomically and durably, and makes it world-readable.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(parent(to))?;
@@ -80,6 +119,10 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     temp_file
         .as_file()
         .set_permissions(Permissions::from_mode(0o644))?;
+    // The timestamp is replaced, and web caches revalidate it by its time.
+    if !to.ends_with(TIMESTAMP) {
+        copy_time(from, temp_file.as_file());
+    }
     temp_file.as_file().sync_all()?;
     temp_file.persist(to)?;
     File::open(parent(to))?.sync_all()
@@ -87,6 +130,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -129,5 +174,33 @@ mod tests {
                 .contains("newer copy")
         );
         assert_eq!(published_timestamp(), "2");
+    }
+
+    /// A change that keeps a file's size and time shows whether that file is read.
+    #[test]
+    fn publish_reads_only_current_metadata_and_touched_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let [source, web] = ["own", "web"].map(|name| directory.path().join(name));
+        let write = |path: PathBuf, text: &str, time: SystemTime| {
+            fs::create_dir_all(parent(&path)).unwrap();
+            fs::write(&path, text).unwrap();
+            File::open(path).unwrap().set_modified(time).unwrap();
+        };
+        let program = format!("targets/{}.aegis", Digest::of(b"1"));
+        let (old, current) = ("metadata/1.targets.json", "metadata/2.targets.json");
+        let time = SystemTime::UNIX_EPOCH;
+        for name in [TIMESTAMP, old, current, &program] {
+            write(source.join(name), "1", time);
+        }
+        publish(&source, &web).unwrap();
+        for name in [old, &program] {
+            write(source.join(name), "2", time);
+        }
+        assert!(publish(&source, &web).unwrap().ends_with("new files: 0"));
+        // A published binary that was overwritten is repaired.
+        write(web.join(&program), "3", time + Duration::from_secs(1));
+        assert!(publish(&source, &web).unwrap().ends_with("new files: 1"));
+        write(source.join(current), "2", time);
+        publish(&source, &web).unwrap_err();
     }
 }
