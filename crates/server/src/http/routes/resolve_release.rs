@@ -13,7 +13,7 @@ use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::validation::check_url;
 use aegis_updates_host::OFFSET_PAST_END;
-use aegis_updates_host_release::{InspectRequest, VerifiedRepository};
+use aegis_updates_host_release::{BinaryError, InspectRequest, VerifiedRepository};
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
@@ -387,7 +387,7 @@ async fn release_from_url(
         Some(explicit_digest) => explicit_digest,
         None => {
             let published = call.api.core.published_digest(url.clone()).await;
-            published.map_err(|why| Kind::NoDigest.problem(format!("{why:#}")))?
+            published.map_err(|why| no_digest(&why))?
         }
     };
     let is_upload = url.starts_with("upload:");
@@ -420,6 +420,24 @@ async fn release_from_url(
             UrlOrigin::ReleaseSource => format!("the release source and {digest_origin}"),
         },
     ))
+}
+
+/// Builds the error for a checksum file that could not be read. An explicit digest is no remedy if
+/// the download of the release would fail in the same way.
+fn no_digest(why: &anyhow::Error) -> Problem {
+    let problem = Kind::NoDigest.problem(format!("{why:#}"));
+    match why.downcast_ref() {
+        Some(
+            BinaryError::Origin { .. }
+            | BinaryError::InvalidConfig { .. }
+            | BinaryError::DeadlinePassed { .. }
+            | BinaryError::TooSlow { .. }
+            | BinaryError::OriginRefused { status: 407 | 502..=504, .. },
+        ) => problem.help(
+            "fix the reported problem and retry, or download the release yourself and pass it with `--file FILE`",
+        ),
+        _ => problem,
+    }
 }
 
 pub(crate) fn release_version(text: &str) -> Result<Version, Problem> {
@@ -457,5 +475,37 @@ pub(crate) fn url(text: &str) -> Result<String, Problem> {
         "http" | "https" if parsed.has_host() => Ok(text.to_owned()),
         "file" | "upload" => Ok(text.to_owned()),
         _ => Err(to_problem("must use the http, https or file scheme")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_host_release::FetchError;
+
+    use super::*;
+
+    #[test]
+    fn digest_is_advised_only_if_the_origin_was_reached() {
+        let url = || "https://ok.example/SHA256SUMS".to_owned();
+        let refused = |status| BinaryError::OriginRefused {
+            url: url(),
+            status,
+            proxy: None,
+        };
+        let untrusted = BinaryError::Origin {
+            url: url(),
+            doing: "download",
+            trouble: FetchError::UnknownIssuer {
+                host: "ok.example".to_owned(),
+            },
+        };
+        for (error, flag) in [
+            (untrusted, "--file"),
+            (refused(407), "--file"),
+            (refused(404), "--sha256"),
+        ] {
+            let remedy = no_digest(&error.into()).body.remedy;
+            assert!(remedy.contains(flag), "{remedy}");
+        }
     }
 }
