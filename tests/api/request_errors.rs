@@ -289,6 +289,30 @@ async fn overlong_values_return_the_error_kind_of_their_field() {
     rig.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlong_lists_are_rejected_before_the_log() {
+    let rig = Rig::with_nodes(1).await;
+    let before = rig.fingerprint();
+    let invalidation = |count: usize| {
+        let body = json!({ "keys": vec!["a"; count], "epoch": 1 });
+        ApiRequest::post("/cache/invalidations", body)
+    };
+    let names = vec!["a"; 1_001];
+    let requests = [
+        invalidation(10_001),
+        plan_request(json!({ "strategy": { "hooks": names } })),
+        plan_request(json!({ "accept_loss": names })),
+        ApiRequest::post("/cluster/settings", json!({ "url_allow": names })),
+    ];
+    for request in requests {
+        assert_error(Kind::TooManyNames, 400, &request.send(&rig.api).await);
+    }
+    assert_eq!(rig.fingerprint(), before);
+    let longest = invalidation(10_000).send(&rig.api).await;
+    assert_eq!(longest.status, 200, "{}", longest.text());
+    rig.shutdown().await;
+}
+
 fn assert_error(kind: Kind, status: u16, response: &HttpResponse) {
     let body = response.json();
     let context = format!("{kind:?}: {} {body}", response.status);

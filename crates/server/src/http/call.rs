@@ -18,7 +18,7 @@ use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::{MalformedDuration, Millis};
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::limits::{NODES_MAX, REASON_LENGTH_MAX, REQUEST_KEY_LENGTH_MAX};
+use aegis_updates_model::base::limits::{REASON_LENGTH_MAX, REQUEST_KEY_LENGTH_MAX};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, header};
 use clap::ValueEnum as _;
@@ -304,13 +304,6 @@ pub(crate) fn node_name(text: &str) -> Result<NodeName, Problem> {
 /// Parses a list of node names, rejecting duplicates. An empty list is passed on, and the state
 /// machine rejects it.
 pub(crate) fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
-    if names.len() > NODES_MAX {
-        let message = format!(
-            "the request lists {} nodes, more than a cluster can have",
-            names.len()
-        );
-        return Err(Kind::TooManyNames.problem(message));
-    }
     let mut set = BTreeSet::new();
     for text in names {
         let name = node_name(text)?;

@@ -116,7 +116,7 @@ kinds! {
     DuplicateNodes BAD_REQUEST "duplicate_nodes"
         "list each node only once",
     TooManyNames BAD_REQUEST "too_many_names"
-        "list only the cluster's nodes, each once",
+        "shorten the list; split cache keys over several requests",
     MalformedPlanId BAD_REQUEST "malformed_plan_id"
         "use an ID such as p-17; run `aegis-updates plan list` to see the plans",
     MalformedTokenId BAD_REQUEST "malformed_token_id"

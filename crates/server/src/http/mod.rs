@@ -23,6 +23,7 @@ pub(crate) mod call;
 pub(crate) mod error;
 pub(crate) mod error_kind;
 mod field_length;
+mod list_length;
 pub(crate) mod parameters;
 pub(crate) mod rejection_status;
 pub(crate) mod route;

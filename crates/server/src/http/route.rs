@@ -21,6 +21,7 @@ use super::call::{Call, HandlerResult, json, malformed_body};
 use super::error::Problem;
 use super::error_kind::Kind;
 use super::field_length;
+use super::list_length;
 use super::parameters::{Parameter, READ};
 use super::state::{BODY_MAX, BODY_TIMEOUT};
 
@@ -253,6 +254,7 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
         }
         let request = serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))?;
         field_length::check(call.uri.path(), bytes)?;
+        list_length::check(bytes)?;
         Ok(request)
     }
 }
