@@ -14,6 +14,7 @@ use aegis_updates_api::timestamp::{Moment, wall_ms};
 use aegis_updates_cluster::journal::family::Family;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::shell::shell_quote;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 
@@ -415,7 +416,7 @@ impl List {
     fn next_page_command(&self, params: &Params, next: JournalCursor) -> String {
         let flags = params
             .iter()
-            .map(|(name, value)| format!(" --{name} {value}"));
+            .map(|(name, value)| format!(" --{name} {}", shell_quote(value)));
         let all = if self.all { " --all" } else { "" };
         let overview = if self.overview { " --overview" } else { "" };
         let cursor_flag = self.after.map_or("before", |_| "after");

@@ -30,7 +30,7 @@ impl DetectedManager {
         match self {
             Self::Systemd { unit } => vec![
                 edit_unit(database, unit),
-                (database.wrap_restart)(&format!("systemctl restart {unit}")),
+                (database.wrap_restart)(&format!("systemctl restart {}", shell_quote(unit))),
             ],
             Self::Pm2 { name, home } => pm2_steps(database, name, home),
             _ => vec![format!(
@@ -67,6 +67,7 @@ fn edit_unit(database: &ManualMove<'_>, unit: &str) -> String {
     let is_printable = !arguments.concat().contains(char::is_control);
     let is_direct = || systemd::program::query(unit).is_some_and(|it| (database.runs)(&it));
     if database.hides_launch || !is_printable || !is_direct() {
+        let unit = shell_quote(unit);
         return format!(
             "# Run `systemctl edit --full {unit}`, and make ExecStart= or its wrapper start {copy}. Keep the arguments"
         );

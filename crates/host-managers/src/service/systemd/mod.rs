@@ -162,7 +162,10 @@ impl Systemd {
         let properties = self.show(&self.unit, PROPERTIES).await?;
         let why = match properties.get("LoadState") {
             "loaded" => return Ok(properties),
-            "masked" => format!("the unit is masked; run `systemctl unmask {}`", self.unit),
+            "masked" => format!(
+                "the unit is masked; run `systemctl unmask {}`",
+                shell_quote(&self.unit)
+            ),
             state => format!("unit not found ({state}); check `database.unit`"),
         };
         Err(Error::manager(self.name(), why))
@@ -359,7 +362,7 @@ fn stop_blocker(unit: &str, properties: &Properties, is_child: bool) -> Option<S
 /// Returns a shell command that appends `[Service]` settings, one per line, to the drop-in file
 /// `name.conf` of a unit and reloads systemd.
 pub fn drop_in_command(unit: &str, name: &str, settings: &str) -> String {
-    let directory = format!("/etc/systemd/system/{unit}.d");
+    let directory = shell_quote(&format!("/etc/systemd/system/{unit}.d"));
     let lines: Vec<String> = settings.lines().map(shell_quote).collect();
     format!(
         "mkdir -p {directory} && printf '%s\\n' '[Service]' {} >> {directory}/{name}.conf && systemctl daemon-reload",
@@ -413,7 +416,7 @@ impl ServiceBackend for Systemd {
     }
 
     fn start_command(&self) -> Option<String> {
-        let unit = &self.unit;
+        let unit = shell_quote(&self.unit);
         Some(format!(
             "systemctl reset-failed {unit}; systemctl restart {unit}"
         ))
