@@ -164,8 +164,12 @@ fn with_advised_consent(world: &World, command: &str) -> Option<String> {
         .next_back()?
         .detail
         .as_ref()?;
-    let (_, models) = detail.split_once("To proceed anyway, add --accept-loss ")?;
-    let models = models.split([' ', ';']).next()?;
+    let models = match detail.split_once("To proceed anyway, add --accept-loss ") {
+        Some((_, models)) => models.split([' ', ';']).next()?,
+        // This operator cannot configure a login, and so gives up the secrets, as the manual describes.
+        None if detail.contains("is not set, so the daemon cannot export") => "vault",
+        None => return None,
+    };
     let mut words: Vec<&str> = command.split(' ').collect();
     if let Some(index) = words.iter().position(|word| *word == "--accept-loss") {
         words.drain(index..index + 2);

@@ -26,7 +26,7 @@ pub mod aegis {
         Context, KnownItems, OLD_SECRETS, RowCounter, Server, next_forwarded_for,
     };
     pub use crate::adapter::aegis::import_progress::ImportProgress;
-    pub use crate::adapter::aegis::shield::Shield;
+    pub use crate::adapter::aegis::shield::{Shield, is_ban};
     pub use crate::adapter::aegis::survey::Survey;
     pub use crate::adapter::aegis::survey::exit::{has_saved_since, model_files};
     pub use crate::adapter::aegis::survey::sql_digest::sql_digest;

@@ -137,7 +137,7 @@ impl Setup<'_> {
         let Some(login) = login else {
             note!(
                 "warning: the database requires a login, and no working one is configured. Without it, a roll is \
-                 slower, cannot carry secrets and can need `--accept-loss vault`. To enter one, run `{}` in a terminal",
+                 slower, and is refused if the vault has secrets. To enter one, run `{}` in a terminal",
                 self.adopt_command()
             );
             return Ok(false);

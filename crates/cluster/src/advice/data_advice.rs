@@ -412,7 +412,8 @@ pub(crate) fn add_rollback_flags(state: &State, view: &ClusterView, waits: &mut 
         for mut help in std::mem::take(&mut wait.help) {
             if let Some(Remedy::Rollback(plan)) = help.remedy {
                 if needs_login {
-                    let when = "to roll back once `database.credentials_file` has a working login";
+                    let when =
+                        "to roll back once the database accepts the daemon's login and address";
                     wait.help.push(Remedy::Rollback(plan).help(when));
                 }
                 help.command += &flags;

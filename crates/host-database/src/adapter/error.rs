@@ -48,6 +48,8 @@ pub enum Error {
         "{url} rejected the login with HTTP status {status}; check the configured database credentials"
     )]
     LoginRefused { url: String, status: u16 },
+    #[error("{url} refused the request: {}", DataError::Banned)]
+    Banned { url: String },
     /// A peer has refused an anonymous request.
     #[error(
         "{url} needs a login, which is not sent to another host over plain HTTP; use https:// or a `command` in [database.http]"
@@ -79,6 +81,7 @@ impl Error {
         let detail = self.to_string();
         match self {
             Self::UnexpectedStatus { status: 404, .. } => DataError::NotCountable,
+            Self::Banned { .. } => DataError::Banned,
             // The server is busy, which says nothing about the route or the login.
             Self::NoResponse { .. }
             | Self::UnexpectedStatus {

@@ -23,6 +23,13 @@ pub enum DataError {
         "the database refused the login in `database.credentials_file` (`aegis-updates doctor` tests it)"
     )]
     LoginRefused,
+    #[error("the user in `database.credentials_file` is not an admin, and so may not read secrets")]
+    NotAdmin,
+    #[error(
+        "Aegis's shield has banned the daemon's address (a ban usually ends after an hour; from another address, \
+         `GET /api/v1/shield/blocked` lists it and `DELETE /api/v1/shield/blocked/ADDRESS` lifts it)"
+    )]
+    Banned,
     #[error("the database has no routes that count its data")]
     NotCountable,
     /// A check before the copy found too little free disk space.
@@ -108,6 +115,7 @@ impl DataError {
             self,
             Self::LoginRequired
                 | Self::LoginRefused
+                | Self::NotAdmin
                 | Self::NotCountable
                 | Self::Unavailable { .. }
                 | Self::Blind { .. }
@@ -123,6 +131,11 @@ impl DataError {
 
     pub const fn is_login(&self) -> bool {
         matches!(self, Self::LoginRequired | Self::LoginRefused)
+    }
+
+    /// Whether the database has denied this daemon access. It may still serve the data to others.
+    pub const fn is_access_denied(&self) -> bool {
+        self.is_login() || matches!(self, Self::NotAdmin | Self::Banned)
     }
 
     pub const fn is_disk_full(&self) -> bool {

@@ -6,10 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_database::aegis::{Credentials, Retry, explain_unavailable};
+use aegis_updates_host_database::aegis::{Credentials, Retry, explain_unavailable, is_ban};
 use aegis_updates_host_os::files::read_pem;
 use aegis_updates_host_os::shell_quote;
 use aegis_updates_http_client::{self as http_client, TlsTrust, TrustedCertificates, root_cause};
+use aegis_updates_model::data::error::DataError;
 use anyhow::{Context as _, anyhow};
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
@@ -62,6 +63,8 @@ pub enum Inconclusive {
     NoToken { url: String },
     #[error("{0}")]
     NoAdmin(&'static str),
+    #[error("{}", DataError::Banned)]
+    Banned,
     #[error(
         "the login was not sent, because too many have failed and Aegis bans an address at the tenth. Once the \
          login is correct, delete {}",
@@ -146,9 +149,11 @@ pub(crate) async fn check(config: &Config, config_path: &Path) -> Option<String>
         Ok(Access::Rejected(rejection)) => format!(
             "the login in {file} does not work: {rejection}. {enter_login} another, or edit that file"
         ),
-        Err(cause @ (Inconclusive::NoAdmin(_) | Inconclusive::TooManyFailures { .. })) => {
-            cause.to_string()
-        }
+        Err(
+            cause @ (Inconclusive::NoAdmin(_)
+            | Inconclusive::Banned
+            | Inconclusive::TooManyFailures { .. }),
+        ) => cause.to_string(),
         Err(cause) => format!("failed to test the login: {cause}. Run this command again later"),
     })
 }
@@ -241,7 +246,17 @@ impl Probe {
 }
 
 async fn send(request: RequestBuilder) -> Result<Response, Inconclusive> {
-    request.send().await.map_err(no_response)
+    let response = request.send().await.map_err(no_response)?;
+    if response.status() != StatusCode::FORBIDDEN {
+        return Ok(response);
+    }
+    let url = response.url().to_string();
+    Err(
+        match is_ban(&response.bytes().await.map_err(no_response)?) {
+            true => Inconclusive::Banned,
+            false => Inconclusive::UnexpectedStatus { url, status: 403 },
+        },
+    )
 }
 
 fn no_response(error: reqwest::Error) -> Inconclusive {

@@ -1,4 +1,5 @@
-//! Reads and writes the address lists and the policy of Aegis's shield, which it never stores.
+//! Reads and writes the address lists and the policy of Aegis's shield, which it never stores, and
+//! recognizes its bans.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Aegis;
-use super::count::bad_response;
+use super::count::{FORWARDED_PREFIX, bad_response};
 
 const BLOCKED_PATH: &str = "/api/v1/shield/blocked";
 const ALLOWED_PATH: &str = "/api/v1/shield/allowlist";
@@ -30,6 +31,11 @@ struct Block {
     reason: String,
     /// In seconds since the Unix epoch.
     expires_at: Option<u64>,
+}
+
+/// Whether the body of a 403 is the shield's. Any other 403 concerns the user's role.
+pub fn is_ban(body: &[u8]) -> bool {
+    String::from_utf8_lossy(body).contains("blocked by security shield")
 }
 
 impl Shield {
@@ -92,8 +98,9 @@ impl Aegis {
         {
             let seconds =
                 expires_at.map_or(CENTURY_SECONDS, |at| at.saturating_sub(unix_ms / 1000));
-            // Aegis attributes health checks and replication to this address.
-            if seconds > 0 && ip != "127.0.0.1" {
+            // Aegis attributes health checks, replication and the daemon's requests to these addresses.
+            let is_own = ip == "127.0.0.1" || ip.starts_with(FORWARDED_PREFIX);
+            if seconds > 0 && !is_own {
                 let block = json!({ "ip": ip, "reason": reason, "duration_secs": seconds });
                 self.call(Method::POST, BLOCKED_PATH, Some(&block)).await?;
             }

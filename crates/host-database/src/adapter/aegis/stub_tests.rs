@@ -326,6 +326,23 @@ async fn ban_missing_admin_and_sealed_vault_are_recognized() {
 }
 
 #[tokio::test]
+async fn ban_is_blamed_on_neither_the_login_nor_the_role() {
+    let stub = Stub::start("right").await;
+    let aegis = stub.client("right");
+    let ban = json!({ "error": "Request blocked by security shield", "reason": "IP is banned" });
+    // The first ban meets the login, and the second a request with a session.
+    for _ in 0..2 {
+        stub.behavior().interruptions = vec![(403, ban.clone())];
+        assert_eq!(aegis.probe_count().await, Err(DataError::Banned));
+        assert_eq!(aegis.probe_count().await, Ok(()));
+    }
+    for (body, why) in [(ban, DataError::Banned), (Value::Null, DataError::NotAdmin)] {
+        stub.behavior().interruptions = vec![(403, body)];
+        assert_eq!(aegis.list_secrets().await, Err(why));
+    }
+}
+
+#[tokio::test]
 async fn time_series_query_is_split_only_if_it_is_too_large() {
     let stub = Stub::start("right").await;
     let aegis = stub.client("right");

@@ -8,6 +8,7 @@ use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use tokio::time::sleep;
 
 use super::Aegis;
+use super::shield::is_ban;
 use crate::adapter::Error;
 use crate::adapter::request::{self, BufferedResponse};
 
@@ -35,7 +36,7 @@ impl Endpoint {
     }
 
     /// Sends a request without logging in. Aegis responds with 429 before it acts on a request, so
-    /// any request may be repeated then.
+    /// any request may be repeated then. A ban is an error, so that no caller blames the login or the route.
     pub async fn send(
         &self,
         method: &Method,
@@ -46,6 +47,9 @@ impl Endpoint {
         loop {
             let sent = customize(self.client.request(method.clone(), &url)).send();
             let response = sent.await.map_err(request::no_response(&url))?;
+            if response.status() == StatusCode::FORBIDDEN {
+                return require_no_ban(request::read(response, &url).await?);
+            }
             if response.status() != StatusCode::TOO_MANY_REQUESTS || pauses == self.pauses_max {
                 return Ok(response);
             }
@@ -54,6 +58,15 @@ impl Endpoint {
             pauses += 1;
         }
     }
+}
+
+fn require_no_ban(refusal: BufferedResponse) -> Result<Response, Error> {
+    if is_ban(&refusal.body) {
+        return Err(Error::Banned { url: refusal.url });
+    }
+    let mut response = http::Response::new(refusal.body);
+    *response.status_mut() = refusal.status;
+    Ok(response.into())
 }
 
 impl Aegis {

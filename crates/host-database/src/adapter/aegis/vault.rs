@@ -250,7 +250,7 @@ impl Aegis {
     }
 
     pub async fn list_secrets(&self) -> Result<Vec<String>, DataError> {
-        let list = self.call(Method::GET, SECRETS_PATH, None).await?;
+        let list = self.get_as_admin(SECRETS_PATH).await?;
         Vec::deserialize(&list["keys"])
             .map_err(|_| bad_response("the vault does not list its secrets".to_owned()))
     }

@@ -24,12 +24,12 @@ const MANUAL_RESTORE_ADVICE: &str = "--restore-copy needs a database that can co
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Objection {
     /// The `action` would lose data, and the operator has not accepted that.
-    #[error("{}{}", login_advice(.login), describe_refusal(.action, .losses, .consent))]
+    #[error("{}", describe_refusal(.action, .losses, .consent, .login))]
     WouldLose {
         action: Action,
         losses: Vec<Loss>,
         consent: Consent,
-        /// Why the host cannot log in to export the secrets, if that is a cause of the loss.
+        /// Why the host has no access to export the secrets, if that is a cause of the loss.
         #[serde(default)]
         login: Option<DataError>,
         /// The records that would be lost exist only in the memory of the running process. If that process
@@ -117,7 +117,32 @@ pub enum Action {
     StopInMemory,
 }
 
+impl Action {
+    /// Whether a refusal offers `--accept-loss` for secrets to which only the daemon lacks access.
+    ///
+    /// The remedy is to restore that access. But a bad release may itself deny it, and the rollback is then
+    /// the node's only way out.
+    const fn offers_loss_without_access(self) -> bool {
+        matches!(self, Self::Rollback)
+    }
+}
+
 impl Objection {
+    /// Returns the consent that the message offers as a way to proceed.
+    pub const fn offered_consent(&self) -> Option<&Consent> {
+        match self {
+            Self::WouldLose {
+                action,
+                login: Some(_),
+                ..
+            } if !action.offers_loss_without_access() => None,
+            Self::WouldLose { consent, .. } | Self::WouldMissWrites { consent, .. } => {
+                Some(consent)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the options that the message asks for (`--accept-loss`, `--skip-rehearsal`) in a
     /// form from which the cluster can build a command. Returns `None` if no option helps.
     pub fn required_options(&self) -> Option<NodeFinding> {
@@ -128,8 +153,8 @@ impl Objection {
                 action: Action::BadRelease,
                 ..
             } => return None,
-            Self::WouldLose { consent, .. } | Self::WouldMissWrites { consent, .. } => {
-                (consent.models.clone(), false)
+            Self::WouldLose { .. } | Self::WouldMissWrites { .. } => {
+                (self.offered_consent()?.models.clone(), false)
             }
             Self::ConversionNotRehearsed { consent, .. } => (consent.models.clone(), true),
             // Skipping the rehearsal does not help on a full disk, because the restart needs room for a
@@ -162,19 +187,29 @@ pub fn does_not_start(detail: &str) -> Objection {
     Objection::DoesNotStart { detail }
 }
 
-/// Returns the opening of a refusal that a failed login has caused, or an empty string for any other.
-fn login_advice(login: &Option<DataError>) -> String {
-    match login {
-        Some(why) => {
-            format!("{why}. Correct that and try again, which loses nothing. Without a login, ")
+/// Builds the message of `Objection::WouldLose`. `denial` is why the daemon cannot export the secrets.
+fn describe_refusal(
+    action: &Action,
+    losses: &[Loss],
+    consent: &Consent,
+    denial: &Option<DataError>,
+) -> String {
+    let loss = describe_loss(action, losses, consent);
+    match denial {
+        None => loss,
+        Some(why) if action.offers_loss_without_access() => {
+            format!(
+                "{why}. Correct that and try again, which keeps the secrets. Without access, {loss}"
+            )
         }
-        None => String::new(),
+        Some(why) => {
+            format!("{why}, so the daemon cannot export the secrets. Correct that and try again")
+        }
     }
 }
 
-/// Builds the message of `Objection::WouldLose`: what would be lost, how to avoid that, and how to proceed
-/// anyway.
-fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> String {
+/// Describes what would be lost, how to avoid that, and how to proceed anyway.
+fn describe_loss(action: &Action, losses: &[Loss], consent: &Consent) -> String {
     let advice = match action {
         _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
         Action::Rollback => "Use --accept-loss-on NODE to limit consent to this node. ",

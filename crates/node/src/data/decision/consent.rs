@@ -28,7 +28,7 @@ pub(super) fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start
     refused.retain(|loss| !facts.consent_covers(&loss.model));
     Err(Stop::Objection(Objection::WouldLose {
         action: refused_action(facts, &refused),
-        login: login_to_blame(facts, &refused).cloned(),
+        login: denial_to_blame(facts, &refused).cloned(),
         consent,
         is_only_in_memory: refused.iter().all(|loss| ends_with_process(facts, loss)),
         losses: refused,
@@ -48,18 +48,22 @@ fn refused_action(facts: &Facts, refused: &[Loss]) -> Action {
     }
 }
 
-/// Returns the failed login, if that is why a refused model could not be counted. The host must log in to
-/// the database to count and export the models in memory.
-fn login_to_blame<'a>(facts: &'a Facts, refused: &[Loss]) -> Option<&'a DataError> {
-    // A database without a data directory would lose its data even with a login.
-    if facts.layout.storage == Storage::Memory {
+/// Returns why the database has denied the daemon access, if that is why a refused model in memory could
+/// not be counted or exported.
+fn denial_to_blame<'a>(facts: &'a Facts, refused: &'a [Loss]) -> Option<&'a DataError> {
+    // Without a data directory, a rollback needs consent even with access, so a plain retry cannot help.
+    if facts.layout.storage == Storage::Memory && facts.task.is_rollback {
         return None;
     }
-    let has_uncounted = refused.iter().any(|loss| loss.amount == Amount::Uncounted);
-    match facts.live.failure() {
-        Some(why) if why.is_login() && has_uncounted => Some(why),
+    let in_memory = refused
+        .iter()
+        .filter(|loss| facts.layout.in_memory.contains(&loss.model));
+    let mut causes = in_memory.filter_map(|loss| match &loss.amount {
+        Amount::Uncounted => facts.live.failure(),
+        Amount::NotServed { why, .. } => Some(why),
         _ => None,
-    }
+    });
+    causes.find(|why| why.is_access_denied())
 }
 
 /// Whether the records are gone once the running process exits, whichever binary follows it.
@@ -97,6 +101,40 @@ mod tests {
     use super::*;
     use crate::data::decision::proposal::keep_files;
     use crate::data::evidence::facts::tests::stopped_node;
+
+    #[test]
+    fn only_a_rollback_offers_to_lose_secrets_that_the_daemon_may_not_read() {
+        use DataError::{Banned, LoginRefused, LoginRequired, NotAdmin};
+        for why in [Banned, LoginRefused, LoginRequired, NotAdmin] {
+            let mut facts = stopped_node(Digest::of(b"binary"));
+            facts.layout.storage = Storage::Directory;
+            facts.layout.in_memory.insert("vault".to_owned());
+            facts.live = Live::Uncounted {
+                why: why.clone(),
+                in_use: facts.layout.in_memory.clone(),
+            };
+            let not_served = Amount::NotServed {
+                total: 3,
+                why: why.clone(),
+            };
+            for (amount, is_rollback) in [
+                (Amount::Uncounted, false),
+                (Amount::Uncounted, true),
+                (not_served.clone(), false),
+                (not_served, true),
+            ] {
+                facts.task.is_rollback = is_rollback;
+                let proposal = keep_files(vec![Loss::new("vault", amount)]);
+                let Err(Stop::Objection(objection)) = require_consent(&facts, proposal) else {
+                    panic!("the loss needs consent");
+                };
+                let text = objection.to_string();
+                assert!(text.starts_with(&why.to_string()), "{text}");
+                assert_eq!(text.contains("--accept-loss"), is_rollback, "{text}");
+                assert_eq!(objection.required_options().is_some(), is_rollback);
+            }
+        }
+    }
 
     #[test]
     fn only_an_upgrade_that_loses_stored_records_is_a_bad_release() {

@@ -92,10 +92,8 @@ impl MemberService {
         };
         node.forecast.drain_loses = match &decision {
             Some(Ok(())) => Some(BTreeSet::new()),
-            Some(Err(
-                Objection::WouldLose { consent, .. } | Objection::WouldMissWrites { consent, .. },
-            )) => Some(consent.models.clone()),
-            Some(Err(_)) | None => None,
+            Some(Err(objection)) => objection.offered_consent().map(|it| it.models.clone()),
+            None => None,
         };
         node.forecast = std::mem::take(&mut node.forecast).under(&spec.data);
         if let Some(Err(objection)) = decision

@@ -27,7 +27,9 @@ use tokio::time::{Instant, sleep_until};
 
 use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, Model, ROLES, SERIES, SQL, USERS};
 pub use self::requests::next_forwarded_for;
-pub(crate) use self::requests::{bad_response, encode_path_segment, with_count_options};
+pub(crate) use self::requests::{
+    FORWARDED_PREFIX, bad_response, encode_path_segment, with_count_options,
+};
 pub use self::tables::live_rows::RowCounter;
 use super::Aegis;
 use super::survey::Survey;

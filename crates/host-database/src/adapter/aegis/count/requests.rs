@@ -1,8 +1,10 @@
 //! Sends the requests of the data checks, and classifies their failures.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::Duration;
 
+use aegis_updates_host_os::unix_ms;
 use aegis_updates_model::data::error::DataError;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
@@ -16,6 +18,8 @@ use crate::adapter::{Aegis, Error};
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For responses that contain the records themselves.
 const BULK_TIMEOUT: Duration = Duration::from_secs(300);
+/// The start of every address that the daemon sends in `X-Forwarded-For`.
+pub(crate) const FORWARDED_PREFIX: &str = "2001:db8:ae61:5::";
 
 /// Returns the next value for `X-Forwarded-For`.
 ///
@@ -27,7 +31,20 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 pub fn next_forwarded_for() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     format!(
-        "2001:db8:ae61:5::1:{:x}",
+        "{FORWARDED_PREFIX}1:{:x}",
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    )
+}
+
+/// Like `next_forwarded_for`, for a SQL query.
+///
+/// The shield learns each address's rate of queries. After about 27 widely spaced ones, it takes the next
+/// for an anomaly, runs it, and bans the address for an hour. Queries therefore have a range of their own,
+/// which is so large that such a ban ends before the address is used again. Each process starts elsewhere.
+fn next_query_address() -> String {
+    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(unix_ms() as u16));
+    format!(
+        "{FORWARDED_PREFIX}2:{:x}",
         NEXT.fetch_add(1, Ordering::Relaxed)
     )
 }
@@ -39,6 +56,15 @@ impl Aegis {
             .await;
         let body = response.and_then(parse);
         body.map_err(|error| self.unknown(error))
+    }
+
+    /// Sends a GET to a route of the local server that only an admin may use.
+    pub(crate) async fn get_as_admin(&self, path: &str) -> Result<Value, DataError> {
+        let sent = self.send_with(Method::GET, self.address(), path, with_count_options);
+        sent.await.and_then(parse).map_err(|error| match error {
+            Error::UnexpectedStatus { status: 403, .. } => DataError::NotAdmin,
+            error => self.unknown(error),
+        })
     }
 
     /// Sends a request with a short response to the local server.
@@ -138,8 +164,14 @@ impl Aegis {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, Error> {
-        let customize = |request| {
-            let request = with_count_options(request).timeout(BULK_TIMEOUT);
+        let customize = |request: RequestBuilder| {
+            let address = match path {
+                "/api/v1/query" => next_query_address(),
+                _ => next_forwarded_for(),
+            };
+            let request = request
+                .header("x-forwarded-for", address)
+                .timeout(BULK_TIMEOUT);
             match body {
                 Some(body) => request.json(body),
                 None => request,
@@ -196,4 +228,18 @@ pub(crate) const fn bad_response(detail: String) -> DataError {
 pub(crate) fn encode_path_segment(segment: &str) -> String {
     let encoded: String = url::form_urlencoded::byte_serialize(segment.as_bytes()).collect();
     encoded.replace('+', "%20")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn query_addresses_are_neither_reused_soon_nor_shared_with_other_requests() {
+        let addresses = BTreeSet::from_iter((0..10_000).map(|_| next_query_address()));
+        assert_eq!(addresses.len(), 10_000);
+        assert!((0..=u8::MAX).all(|_| !addresses.contains(&next_forwarded_for())));
+    }
 }
