@@ -11,7 +11,7 @@ use aegis_updates_node::data::row_gaps::Tables;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::is_identifier;
+use super::names::is_queryable;
 use super::query::{PAGE_ROWS, QUERY_PATH};
 use crate::adapter::aegis::count::bad_response;
 use crate::adapter::aegis::count::models::SQL;
@@ -52,7 +52,7 @@ impl<'a> RowCounter<'a> {
         for (table, &rows) in stored {
             let count = match rows {
                 0 => Ok(0),
-                _ if !is_identifier(table) => Err(bad_response("no query can name it".to_owned())),
+                _ if !is_queryable(table) => Err(bad_response("no query can name it".to_owned())),
                 _ => self.count_table(table, rows).await,
             };
             tables.insert(table.clone(), count);

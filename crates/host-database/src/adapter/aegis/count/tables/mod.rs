@@ -6,6 +6,7 @@
 
 mod content;
 pub(super) mod live_rows;
+mod names;
 mod query;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::Content;
 use aegis_updates_model::data::reading::Items;
 
+use self::names::is_identifier;
 use self::query::Rows;
 use super::{Context, Server};
 use crate::adapter::Aegis;
@@ -183,18 +185,4 @@ impl Aegis {
 pub(crate) fn split(item: &str) -> (&str, &str) {
     let parts = item.split_once('/').filter(|_| !is_identifier(item));
     parts.unwrap_or((DEFAULT_DATABASE, item))
-}
-
-/// Whether the name is safe to put into a query. Aegis stores a quoted name with its quotes.
-fn is_identifier(name: &str) -> bool {
-    let mut quote = None;
-    for c in name.chars() {
-        match (quote, c) {
-            (None, '"' | '`') => quote = Some(c),
-            (None, _) if !(c.is_alphanumeric() || c == '_' || c == '.') => return false,
-            (Some(open), _) if c == open => quote = None,
-            _ => {}
-        }
-    }
-    quote.is_none()
 }

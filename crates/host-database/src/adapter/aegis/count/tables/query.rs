@@ -10,7 +10,7 @@ use aegis_updates_model::data::error::DataError;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::is_identifier;
+use super::names::is_queryable;
 use crate::adapter::aegis::count::bad_response;
 use crate::adapter::aegis::count::listing::Listed;
 use crate::adapter::{Aegis, Error, json_stream};
@@ -38,7 +38,7 @@ impl Aegis {
         table: &str,
         skipped: u64,
     ) -> Result<Rows, DataError> {
-        if !is_identifier(table) {
+        if !is_queryable(table) {
             return Ok(Rows::Unaddressable);
         }
         let mut rows = Listed::default();
@@ -72,7 +72,7 @@ impl Aegis {
         database: &str,
         table: &str,
     ) -> Result<Option<Rows>, DataError> {
-        if !is_identifier(table) {
+        if !is_queryable(table) {
             return Ok(Some(Rows::Unaddressable));
         }
         let query = json!({ "sql": format!("SELECT * FROM {table}"), "database": database });

@@ -1,10 +1,11 @@
 //! Uses a mock as a stand-in for versions after 0.3.0, and the text `NCZL` for a compressed file.
 
 use std::fs;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, UNIX_EPOCH};
 
+use aegis_shield::SqlInjectionDetector;
 use aegis_updates_model::data::reading::{Count, Reading};
 use axum::http::StatusCode;
 use axum::routing::post;
@@ -21,20 +22,31 @@ use crate::copies::DataDir;
 const STARTED_UNIX_MS: u64 = 10;
 const SHOP: &str = "databases/shop.json";
 
+/// Whether Aegis's own detector sees no sign of an injection in the query or statement of a request.
+fn passes_shield(body: &str) -> bool {
+    static DETECTOR: LazyLock<SqlInjectionDetector> = LazyLock::new(SqlInjectionDetector::new);
+    let request: serde_json::Value = serde_json::from_str(body).unwrap();
+    let sql = request["sql"].as_str().or(request["query"].as_str());
+    DETECTOR.analyze(sql.unwrap()).score == 0
+}
+
 /// Starts a server that responds with 429 to the first `refused` requests on the query route. Also
-/// returns the number of requests on that route. Like the shield, it refuses a union.
+/// returns the number of requests on that route. It refuses any query that the shield scores.
 async fn server(refused: usize) -> (Aegis, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&requests);
     let query = move |body: String| async move {
         match counter.fetch_add(1, Ordering::Relaxed) < refused {
             true => Err(StatusCode::TOO_MANY_REQUESTS),
-            false if body.contains("UNION") => Err(StatusCode::FORBIDDEN),
+            false if !passes_shield(&body) => Err(StatusCode::FORBIDDEN),
             false if body.contains("missing") => Err(StatusCode::INTERNAL_SERVER_ERROR),
             false => Ok(json!({ "data": { "rows": execute(&body) } }).to_string()),
         }
     };
-    let builder = async |_: String| r#"{"error":"Table not found: missing"}"#;
+    let builder = async |body: String| match passes_shield(&body) {
+        true => Ok(r#"{"error":"Table not found: missing"}"#),
+        false => Err(StatusCode::FORBIDDEN),
+    };
     let routes = axum::Router::new()
         .route(QUERY_PATH, post(query))
         .route(BUILDER_PATH, post(builder));
@@ -191,6 +203,94 @@ async fn live_rows_are_counted_without_a_union() {
     let counts = Vec::from_iter(counter.count(&stored).await.into_values());
     assert_eq!(counts, [Ok(2), Ok(2), Ok(0)]);
     assert_eq!(requests.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
+async fn awkward_table_is_queried_only_if_that_passes_the_shield() {
+    let harmless = [
+        "union",
+        "sleep",
+        "shutdowns",
+        "t0x1234",
+        "public.orders",
+        "`a b`",
+        "`price (eur)`",
+        "`a--`",
+        "`a#`",
+        "`it's`",
+    ];
+    let scored = [
+        "shutdown",
+        "app.Shutdown",
+        "xp_cmdshell",
+        "information_schema.tables",
+        "t0x0x12345678",
+        "`union select`",
+        "`or 1=1`",
+        "`xor 'a'='a'`",
+        "`a; drop b`",
+        "`/* a */`",
+        "`sleep (min)`",
+        "`benchmark(1)`",
+        "`load_file(a)`",
+        "`char(1,2)`",
+        "`concat(a)`",
+        "`pg_sleep(1)`",
+        "`updatexml(a)`",
+        "`extractvalue(a)`",
+        "`cast(a as b)`",
+        "`convert(a as b)`",
+        "`if(a,b,c)`",
+        "`waitfor delay`",
+        "`into outfile`",
+        "`into @a`",
+        "`exec sp_a`",
+        "`execute xp_a`",
+        "`order by 10`",
+        "`group by a having`",
+        "`%2527`",
+        "`like '%'`",
+        "`\\u0027`",
+    ];
+    for name in harmless.into_iter().chain(scored) {
+        let is_harmless = harmless.contains(&name);
+        let query = json!({ "sql": format!("SELECT * FROM {name}") });
+        assert_eq!(passes_shield(&query.to_string()), is_harmless, "{name}");
+
+        let (aegis, requests) = server(0).await;
+        let stored = items(&[(name, 2)]);
+        let names = stored.keys().cloned().collect();
+        let counts = aegis.count_tables("shop", names, &stored).await;
+        assert_eq!(counts.as_ref(), Ok(&stored), "{name}");
+        assert!(aegis.select("*", "shop", name, 0).await.is_ok(), "{name}");
+        assert!(aegis.try_select("shop", name).await.is_ok(), "{name}");
+        let counter = live_rows::RowCounter::new(&aegis, aegis.address());
+        assert_eq!(
+            counter.count(&stored).await[name].is_ok(),
+            is_harmless,
+            "{name}"
+        );
+        assert_eq!(requests.load(Ordering::Relaxed) > 0, is_harmless, "{name}");
+    }
+}
+
+#[test]
+fn statements_in_the_manual_and_the_deployment_files_pass_the_shield() {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut paths = vec![root.join("docs"), root.join("deploy")];
+    let mut checked = 0;
+    while let Some(path) = paths.pop() {
+        let entries = fs::read_dir(&path).into_iter().flatten();
+        paths.extend(entries.map(|entry| entry.unwrap().path()));
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        for (at, _) in text.match_indices(r#"{"sql": ""#) {
+            let mut values = serde_json::Deserializer::from_str(&text[at..]).into_iter();
+            let request: serde_json::Value = values.next().unwrap().unwrap();
+            assert!(passes_shield(&request.to_string()), "{request}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 0);
 }
 
 #[tokio::test]
