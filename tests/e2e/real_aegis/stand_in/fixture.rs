@@ -8,6 +8,7 @@ use std::process::Output;
 
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::profile_directory;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -43,11 +44,13 @@ fn build(release: &str, directory: &TempDir) -> Release {
         std::fs::copy(&real.path, &path).unwrap();
         return Release::from_file(NEW, &path).unwrap();
     }
-    let [output, backend] = [&path, &real.path].map(|it| it.to_str().unwrap());
+    let shield = profile_directory().join("examples/shield");
+    assert!(shield.exists(), "run `cargo build --examples` first");
+    let [output, backend, shield] = [&path, &real.path, &shield].map(|it| it.to_str().unwrap());
     let words = Vec::from_iter(release.split(' '));
     run_tool(
         "python3",
-        &[&[BUILD_SCRIPT, output, backend], &words[..]].concat(),
+        &[&[BUILD_SCRIPT, output, backend, shield], &words[..]].concat(),
     );
     Release::from_file(words[0], &path).unwrap()
 }

@@ -4,8 +4,9 @@
 //!
 //! The stand-in is the Python program in `server/`, which runs in front of a real 0.3.0.
 //! `server/release.py` lists its versions and faults. It does not have upstream's codecs,
-//! replication, bans, expiry of keys, event streams or cold tier. Its redo log holds only keys.
+//! replication, expiry of keys, event streams or cold tier. Its redo log holds only keys.
 
+mod bans;
 mod fence;
 mod fixture;
 mod good_releases;

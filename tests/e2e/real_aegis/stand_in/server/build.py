@@ -1,4 +1,4 @@
-"""Builds one release of the stand-in: build.py OUTPUT REAL_SERVER VERSION [FAULT...]"""
+"""Builds one release of the stand-in: build.py OUTPUT REAL_SERVER SHIELD VERSION [FAULT...]"""
 
 import json
 import subprocess
@@ -6,10 +6,10 @@ import sys
 import sysconfig
 from pathlib import Path
 
-output, backend, version, *faults = sys.argv[1:]
+output, backend, shield, version, *faults = sys.argv[1:]
 source = Path(__file__).resolve().parent
 # The output's name gives each build its own digest.
-release = {"backend": backend, "version": version, "faults": faults, "build": output}
+release = {"backend": backend, "shield": shield, "version": version, "faults": faults, "build": output}
 prefix = [sys.executable, "-BS", str(source / "main.py"), json.dumps(release)]
 library = Path(*sysconfig.get_config_vars("LIBDIR", "INSTSONAME"))
 if ".so" not in library.suffixes or not library.exists():

@@ -10,6 +10,7 @@ import vault
 from access import Access
 from backend import DATABASES, GRAPH, KEYS, Backend
 from redo_log import RedoLog
+from shield import Shield
 from transport import NOT_FOUND
 
 
@@ -20,6 +21,7 @@ class Database:
         logged_keys = list(self.log.records()) if self.log else []
         if logged_keys and release.FAILS_ON_LOG:
             sys.exit("failed to replay the redo log")
+        self.shield = Shield()
         self.models = models.load(data)
         self.vault = vault.Vault(data)
         self.backend = Backend(data, private, node_id, logged_keys)
@@ -44,6 +46,8 @@ class Database:
         self.save()
 
     def respond(self, request):
+        if refusal := self.shield.refusal(request):
+            return refusal
         if request.route == "/health":
             return 200, {"status": "healthy", "version": release.VERSION}
         with self.lock:
@@ -53,6 +57,8 @@ class Database:
 
     def route(self, request):
         route = request.route
+        if route == "query":
+            self.shield.score_query(request)
         for model in self.models:
             if route.startswith(model.base):
                 return model.respond(request)
@@ -73,6 +79,7 @@ class Database:
         if request.route == "auth/login" and status == 401:
             # Tests count these lines, because upstream's main branch bans no loopback address.
             print("failed login", flush=True)
+            self.shield.count_failed_login(request)
         if request.method != "GET" and status < 300:
             self.persist(request, body)
         return status, body

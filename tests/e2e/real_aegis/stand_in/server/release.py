@@ -4,7 +4,7 @@ import json
 import sys
 
 _built = json.loads(sys.argv[1])
-BACKEND, VERSION = _built["backend"], _built["version"]
+BACKEND, SHIELD, VERSION = _built["backend"], _built["shield"], _built["version"]
 _version = tuple(map(int, VERSION.split(".")))
 
 COMPRESSES = _version >= (0, 4, 0)
