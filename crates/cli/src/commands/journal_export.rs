@@ -142,7 +142,8 @@ pub(crate) fn verify_export(
             return Ok(Err(format!("line {}: {reason}", export.count + 1)));
         }
         if let Some(cutoff_ms) = cutoff_ms
-            && record.at.as_deref().and_then(wall_ms).unwrap_or_default() <= cutoff_ms
+            && let Some(at_ms) = record.at.as_deref().and_then(wall_ms)
+            && at_ms <= cutoff_ms
         {
             export.at_cutoff = Some(record);
         }
