@@ -101,7 +101,8 @@ fn list(directory: &Path, is_listed: fn(&str) -> bool) -> Result<Vec<PathBuf>, E
 }
 
 fn is_skipped_statement(name: &str) -> bool {
-    name.ends_with("-rejected.json") || name.ends_with("-in-doubt.json")
+    let stem = name.strip_suffix(".json");
+    stem.is_some_and(|it| it.ends_with("-rejected") || it.ends_with("-in-doubt"))
 }
 
 fn is_abandoned_queue(name: &str) -> bool {
