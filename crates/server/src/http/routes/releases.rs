@@ -178,7 +178,7 @@ pub(crate) fn running_versions(state: &State) -> impl Iterator<Item = &str> {
 pub(crate) async fn read_metadata(
     call: &Call,
     repository: Repository,
-) -> Result<(VerifiedRepository, Option<String>), Problem> {
+) -> Result<(VerifiedRepository, Option<String>), TrustError> {
     let core = &call.api.core;
     match core
         .read_repository(repository.clone(), MetadataSource::Origin)
@@ -186,10 +186,10 @@ pub(crate) async fn read_metadata(
     {
         Ok(verified) => Ok((verified, None)),
         // The stored copy is known to be outdated, and may lack a revocation.
-        Err(why @ TrustError::TooLarge { .. }) => Err(why.into()),
+        Err(why) if why.is_too_large() => Err(why),
         Err(why) => match core.read_repository(repository, MetadataSource::Log).await {
             Ok(verified) => Ok((verified, Some(why.to_string()))),
-            Err(_) => Err(why.into()),
+            Err(_) => Err(why),
         },
     }
 }

@@ -115,8 +115,9 @@ async fn resolve_signed(
     ) {
         (Ok(verified), _) => verified,
         // The repository's metadata cannot be verified, but the request has a URL. Each host
-        // decides for itself whether to run the release.
-        (Err(_), Some(explicit_url)) => {
+        // decides for itself whether to run the release. Hosts cannot know of a revocation in a repository
+        // that has outgrown the cluster's copy, so that case is refused.
+        (Err(why), Some(explicit_url)) if !why.is_too_large() => {
             return release_from_url(
                 call,
                 state,
@@ -127,7 +128,7 @@ async fn resolve_signed(
             )
             .await;
         }
-        (Err(problem), None) => return Err(problem),
+        (Err(why), _) => return Err(why.into()),
     };
     let matched = match explicit_digest {
         // Match on the digest alone. Every host checks the version later.
