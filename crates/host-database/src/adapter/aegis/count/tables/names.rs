@@ -21,8 +21,10 @@ const FUNCTIONS: [&str; 11] = [
     "SLEEP",
     "UPDATEXML",
 ];
-/// Its patterns for statements, comparisons, comments and escapes need one of these.
-const FRAGMENTS: [&str; 5] = [";", "=", "/*", "%", "\\u"];
+/// Its patterns for statements, comments and escapes need one of these.
+const FRAGMENTS: [&str; 5] = [";", "/*", "%25", "%u", "\\u"];
+/// It objects to a comparison after one of these, even at the end of a word.
+const CONDITIONS: [&str; 3] = ["AND", "HAVING", "OR"];
 /// It objects to a hexadecimal literal of this length.
 const HEX_DIGITS: usize = 8;
 
@@ -49,11 +51,14 @@ fn may_trip_shield(name: &str) -> bool {
     let upper = name.to_uppercase();
     let words = || upper.split(|c: char| !c.is_alphanumeric() && c != '_');
     let has_any = |list: &[&str]| words().any(|word| list.contains(&word));
+    let has_condition = words().any(|word| CONDITIONS.iter().any(|it| word.ends_with(it)));
     let count_digits = |text: &str| text.bytes().take_while(u8::is_ascii_hexdigit).count();
     let mut literals = name.match_indices("0x").map(|(at, _)| &name[at + 2..]);
     has_any(&WORDS)
         || has_any(&PHRASE_WORDS) && name.contains(char::is_whitespace)
         || has_any(&FUNCTIONS) && name.contains('(')
         || FRAGMENTS.iter().any(|fragment| name.contains(fragment))
+        || has_condition && name.contains('=')
+        || has_any(&["LIKE"]) && name.contains('%')
         || literals.any(|literal| count_digits(literal) >= HEX_DIGITS)
 }

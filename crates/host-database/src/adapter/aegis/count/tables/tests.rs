@@ -215,6 +215,8 @@ async fn awkward_table_is_queried_only_if_that_passes_the_shield() {
         "public.orders",
         "`a b`",
         "`price (eur)`",
+        "`growth %`",
+        "`a=b`",
         "`a--`",
         "`a#`",
         "`it's`",
