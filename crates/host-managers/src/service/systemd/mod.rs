@@ -11,7 +11,6 @@ pub(crate) mod drop_in;
 mod next_start;
 mod ownership;
 pub(crate) mod program;
-mod reload_flag;
 mod setup;
 pub(crate) mod stop_guard;
 
@@ -148,14 +147,7 @@ impl Systemd {
     async fn show(&self, unit: &str, properties: &str) -> Result<Properties, Error> {
         let mut command = systemctl();
         command.args(["show", "--property", properties, "--", unit]);
-        let mut properties = Properties::parse(&run(&self.name(), command).await?);
-        let unit = unit.to_owned();
-        if properties.get("NeedDaemonReload") == "yes"
-            && run_blocking(move || reload_flag::is_foreign(&unit)).await
-        {
-            properties.0.remove("NeedDaemonReload");
-        }
-        Ok(properties)
+        Ok(Properties::parse(&run(&self.name(), command).await?))
     }
 
     async fn properties(&self) -> Result<Properties, Error> {
