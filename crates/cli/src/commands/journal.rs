@@ -377,7 +377,9 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
             path.display()
         )
     } else {
-        note!("no change: these records were already pruned")
+        note!(
+            "no change: the journal is already pruned up to there, so the export was not compared"
+        )
     }
     Ok(Exit::Reached)
 }

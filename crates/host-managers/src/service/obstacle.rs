@@ -24,7 +24,8 @@ pub(crate) enum Obstacle {
     /// The schedule also starts a stopped application. `pm2` is the start of a command for its PM2.
     #[error(
         "PM2's `cron_restart` could start {name} on the release without data checks; remove it from any ecosystem \
-         file, and run `{pm2} restart {} --cron-restart 0 --kill-timeout 300000 && {pm2} save`. {DRAIN_FIRST}",
+         file, and run `{pm2} restart {} --cron-restart 0 --kill-timeout 300000 && {pm2} save`. {DRAIN_FIRST}. \
+         The node to drain is the one that runs {name}",
         shell_quote(.name)
     )]
     ScheduledRestart { pm2: String, name: String },
