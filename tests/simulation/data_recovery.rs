@@ -248,7 +248,7 @@ fn rare_restores_and_counts_pass() {
     let data: crate::Simulate = simulate;
     crate::assert_rare_seeds(&[
         (data, 244, "a requested copy has an unreadable file"),
-        (data, 128, "the second sample of a count fails"),
+        (data, 261, "the second sample of a count fails"),
     ]);
 }
 

@@ -367,6 +367,18 @@ fn publish_fixed_release(world: &mut World) -> Option<Release> {
     })
 }
 
+/// Returns the binary that the cluster started with, if the command has a `--url` for its version. No plan
+/// has named that binary. The model's one release server stands for any source, also for a placeholder.
+fn initial_release(world: &World, version: &str, flags: &[&str]) -> Option<Release> {
+    let sha256 = world.config.initial_binary;
+    let is_initial = world.config.catalog.get(&sha256)?.binary.version == version;
+    if !is_initial || !flags.contains(&"--url") {
+        return None;
+    }
+    let url = world.config.releases.first()?.url.clone();
+    Some(Release::plain(version.parse().ok()?, url, sha256))
+}
+
 /// Creates and executes a plan for `version`, with the release details of an earlier plan. The
 /// placeholder `VERSION` stands for a fixed release.
 fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> {
@@ -388,7 +400,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
     });
     let known_release = match version {
         "VERSION" => publish_fixed_release(world),
-        _ => known_release,
+        _ => known_release.or_else(|| initial_release(world, version, flags)),
     };
     let release = known_release.ok_or_else(|| format!("{version} is not known"))?;
     let strategy = Strategy {
