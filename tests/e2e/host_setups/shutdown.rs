@@ -36,8 +36,7 @@ const PM2: &str = "\
     pm2-restart: pm2_restart 7001; expect_loss vault 7001; write_key_in_memory; pm2_restart 9090; expect_loss key 9090
     crash: await_poll; crash 7001; expect_lost_names 7001; expect_loss vault 7001; write_key_in_memory; crash 9090; expect_loss key 9090
     scope: move_pm2_to_scope; each_node delete_secret first REBOOT expect_kept
-    no-quorum: systemctl disable $DAEMON REBOOT import_without_quorum
-    nothing-to-lose: restart_twice_and_crash_twice";
+    no-quorum: systemctl disable $DAEMON REBOOT import_without_quorum";
 
 /// The database runs in the supervisor's unit only after the first reboot.
 const SUPERVISOR: &str = "\
@@ -65,6 +64,15 @@ fn secrets_survive_under_pm2() {
     let machine = boot(Manager::Pm2, 2);
     machine.run("set_up");
     run_cases(&machine, PM2);
+}
+
+/// This needs a host of its own. A lab host keeps its boot ID, so an earlier case's crash would still count.
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn restarts_without_secrets_raise_no_alarm_for_the_vault() {
+    let machine = boot(Manager::Pm2, 2);
+    machine.run("set_up");
+    run_case(&machine, "restart_twice_and_crash_twice");
 }
 
 #[test]
