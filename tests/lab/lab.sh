@@ -1,7 +1,7 @@
 #!/bin/bash
 # Three hosts on one machine: each has an address (10.91.0.1 to 3), a root directory over this machine's, and a systemd of
 # its own. Wants root, iproute2 and systemd. For a shell: `. lab.sh`, then `lab_up`, `on 1 COMMAND …`, `lab_reboot 2`,
-# `lab_down`.
+# `lab_down`. If LAB_SYSTEMD names a directory that fetch_systemd.sh has filled, the hosts run that systemd.
 # The addresses allow one lab in each network namespace, so the default directory is named after that.
 LAB=${LAB:-/tmp/aegis-lab-$(stat -Lc %i /proc/self/ns/net)}
 HOSTS=${HOSTS:-1 2 3}
@@ -50,6 +50,8 @@ lab_up() {
         # apt's daily job would take the dpkg lock.
         ln -sf /dev/null "$LAB/$i/upper/etc/systemd/system/timers.target"
         echo "db$i" > "$LAB/$i/upper/etc/hostname"
+        # overlayfs rejects a second lower directory that is inside the first.
+        [ -z "${LAB_SYSTEMD:-}" ] || cp -a "$LAB_SYSTEMD/usr" "$LAB/$i/upper" || return
         ip netns add "$(name_of "$i")"
         ip link add "lab$i" type veth peer name eth0 netns "$(name_of "$i")"
         ip link set "lab$i" master lab0 up
