@@ -6,6 +6,7 @@
 //! or the real `aegis-server` with `--aegis`. `--data` runs a data integrity test instead.
 //!
 //! `cargo xtask lab setups` runs the tests of wrappers, links and other host setups on one host.
+//! With `--systemd-257`, the host runs Debian 13's systemd instead of the machine's.
 //! `cargo xtask lab upgrade` upgrades hosts that the previous release's package set up and rolled.
 //! `cargo xtask lab balancers` tests that clients behind the waiting examples keep their data.
 //! `cargo xtask lab ansible` tests the Ansible role.
@@ -19,7 +20,7 @@ use crate::lab_setup::{lab_env, package_to_test};
 use crate::released::{self, PREVIOUS};
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, error_at, run};
-use crate::{packages, selection};
+use crate::{newer_systemd, packages, selection};
 
 /// Debian installs ufw disabled. The tests enable it only on the lab's hosts.
 const UFW: packages::Tool = ("ufw", "ufw");
@@ -39,18 +40,21 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
             packages::install_missing(&[UFW])?;
-            return run_tests(&format!("lab {manager} --data"));
+            return run_tests(&format!("lab {manager} --data"), &lab_env()?);
         }
-        ["setups"] => {
-            packages::install_missing(&[UFW, PYTHON_REQUESTS, SSH_SERVER])?;
-            return run_tests("lab setups");
+        ["setups"] => return test_setups(&lab_env()?),
+        ["setups", "--systemd-257"] => {
+            let mut build_env = lab_env()?;
+            let systemd = newer_systemd::directory(&build_env)?;
+            build_env.add_program(newer_systemd::LAB_VAR, Some(systemd));
+            return test_setups(&build_env);
         }
         ["upgrade"] => return test_package_upgrade(),
         ["balancers"] => return test_waiting_balancers(),
         ["ansible"] => return test_ansible_role(),
         _ => {
             return Err(Failure(
-                "usage: cargo xtask lab setups|upgrade|balancers|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
+                "usage: cargo xtask lab setups [--systemd-257]|upgrade|balancers|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
                     .to_owned(),
             ));
         }
@@ -72,6 +76,11 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         script.arg(format!("{version}={}", path.display()));
     }
     run(&mut script)
+}
+
+fn test_setups(build_env: &BuildEnv) -> Result<(), Failure> {
+    packages::install_missing(&[UFW, PYTHON_REQUESTS, SSH_SERVER])?;
+    run_tests("lab setups", build_env)
 }
 
 fn test_package_upgrade() -> Result<(), Failure> {
@@ -116,8 +125,8 @@ fn lab_script(build_env: &BuildEnv, name: &str) -> Command {
 
 /// Runs a command's end-to-end tests, which install the package. The tests share the lab's
 /// addresses, so they run one at a time.
-fn run_tests(command: &str) -> Result<(), Failure> {
-    let mut tests = selection::row(command)?.test_command(&lab_env()?)?;
+fn run_tests(command: &str, build_env: &BuildEnv) -> Result<(), Failure> {
+    let mut tests = selection::row(command)?.test_command(build_env)?;
     let slow_tests = selection::row("suites shared-file-cuts")?.pattern;
     run(tests.args(["--skip", slow_tests.trim_matches('*')]))
 }

@@ -29,6 +29,7 @@ mod test;
 mod apt_locks;
 mod cargo_metadata;
 mod databases;
+mod newer_systemd;
 mod old_etcd;
 mod openapi_typescript;
 mod packages;
@@ -70,7 +71,7 @@ Test:
            Run every cell of the crash matrix on real daemons (JOBS=N at a time; default: 2)
   real-aegis [--keep]
            Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy
-  lab setups | upgrade | balancers | ansible | systemd|pm2 [--aegis | --data]
+  lab setups [--systemd-257] | upgrade | balancers | ansible | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and
            other host setups instead, `upgrade` an upgrade from the previous release's package,

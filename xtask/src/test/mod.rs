@@ -15,8 +15,8 @@ use aegis_updates_rocksdb_build::cache_home;
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, log, run};
 use crate::{
-    aegis_server, dist, lab_setup, old_etcd, openapi_typescript, packages, promtool, selection,
-    setup,
+    aegis_server, dist, lab_setup, newer_systemd, old_etcd, openapi_typescript, packages, promtool,
+    selection, setup,
 };
 
 /// The packages whose unit tests need no RocksDB.
@@ -119,7 +119,7 @@ fn prepare_real_level() -> Result<(), Failure> {
     log(format!(
         "if they are missing, these are installed into {}: aegis-server {} and {} (crates.io), \
          an older etcd (conda-forge), PM2, ESLint, TypeScript and openapi-typescript (npm), \
-         promtool (Debian) and xtask/python.txt (PyPI)",
+         promtool and systemd 257 (Debian) and xtask/python.txt (PyPI)",
         cache_home()?.join("aegis-updates").display(),
         aegis_server::OLD,
         aegis_server::NEW,
@@ -139,6 +139,8 @@ fn real_env() -> Result<BuildEnv, Failure> {
     let servers = aegis_server::ensure_servers(&build_env)?;
     build_env.add_program(aegis_server::ENV_VAR, Some(servers));
     build_env.add_program(promtool::ENV_VAR, Some(promtool::program()?));
+    let systemd = newer_systemd::directory(&build_env)?;
+    build_env.add_program(newer_systemd::ENV_VAR, Some(systemd));
     build_env.add_program(old_etcd::ENV_VAR, old_etcd::program());
     build_env.add_program(openapi_typescript::ENV_VAR, openapi_typescript::modules());
     Ok(build_env)
