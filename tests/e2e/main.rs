@@ -36,6 +36,7 @@ mod hard_fork;
 mod host_setups;
 mod hung_release;
 mod inputs;
+mod newer_systemd;
 mod package_lifecycle;
 mod plan_editing;
 mod profiles;

@@ -24,7 +24,7 @@ pub use self::installation::private_link::{
 /// The lock that keeps a binary from starting while its data is being replaced.
 pub mod start_lock {
     pub use crate::installation::start_lock::{
-        is_locked, lock, remove_stale_lock_file, set_locked, unlock,
+        is_locked, lock, lock_file_path, remove_stale_lock_file, set_locked, unlock,
     };
 }
 
@@ -128,7 +128,7 @@ pub use self::system::wall_clock::unix_ms;
 /// What only the tests of other crates use.
 #[cfg(feature = "testing")]
 pub mod testing {
-    pub use crate::installation::start_lock::{installed_mode, lock_file_path};
+    pub use crate::installation::start_lock::installed_mode;
     pub use crate::process::own_process::passed_in_own_process;
     pub use crate::storage::digests::CHUNK_SIZE;
 }

@@ -43,6 +43,7 @@ fn start_lock_fails_no_start_of_a_unit_that_our_signal_stops() {
         form; sed -i '/^\[database]/a stop_signal = "SIGINT"' /etc/aegis-updates/config.toml
         systemctl restart aegis-updates; within 20 status_has ^OK
         roll 1.1.0; serves 1.1.0; [ ! -e alert ]
-        journalctl -u aegis | grep ConditionFileIsExecutable; within 10 has_no_drop_in"#
+        if journalctl -u aegis | grep "Permission denied"; then exit 1; fi
+        within 10 has_no_drop_in"#
     ));
 }

@@ -13,6 +13,7 @@ use super::{EXIT_POLL_INTERVAL, ExternalManager};
 use crate::error::Error;
 use crate::manager::ProcessManager as _;
 use crate::service::backend::{ServiceState, ServiceStatus};
+use crate::service::change::ServiceChange;
 use crate::service::systemd::stop_guard::StopGuard;
 use crate::stop::StopMethod;
 
@@ -36,7 +37,7 @@ impl ExternalManager {
         let Some(identity) = self.find().await? else {
             self.dependents.record(&*self.backend, None).await?;
             // The manager may be about to restart the database.
-            return if stays_down || self.has_paused_wrapper().await {
+            return if stays_down || self.is_restart_held() || self.has_paused_wrapper().await {
                 self.backend.stop().await
             } else if self.install.shared().is_some() || self.has_edit() {
                 self.restart_changed(&self.refresh_status().await?)
@@ -171,6 +172,7 @@ impl ExternalManager {
             auto_restart: status.auto_restart,
             kills_early: status.kills_early,
             is_unguarded: status.missing_guard == Some(StopGuard::LongerTimeout),
+            is_restart_held: self.is_restart_held(),
             wrapping: status.wrapping,
             starts_shared: self.starts_shared(status),
             has_edit: self.has_edit(),
@@ -179,6 +181,13 @@ impl ExternalManager {
             manager_signal: status.stop_signal,
             earlier,
         }
+    }
+
+    /// See `StopFacts::is_restart_held`. Only a unit that may be stopped gets a stop guard.
+    fn is_restart_held(&self) -> bool {
+        let cleanup = self.backend.pending_cleanup();
+        matches!(cleanup, Some(ServiceChange::RemoveStopGuard { .. }))
+            && start_lock::is_locked(&self.install)
     }
 
     async fn send(

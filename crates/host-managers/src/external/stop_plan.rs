@@ -14,6 +14,8 @@ pub(super) struct StopFacts {
     pub kills_early: bool,
     /// The plan failed to extend the unit's timeout, so systemd could kill the database.
     pub is_unguarded: bool,
+    /// The unit's automatic restart would wait for the start lock, and fail if a copy outlasts its timeout.
+    pub is_restart_held: bool,
     pub wrapping: Wrapping,
     /// The manager would start the shared binary, which is never locked.
     pub starts_shared: bool,
@@ -131,6 +133,7 @@ pub(super) fn choose_stop(facts: StopFacts) -> StopPlan {
         Earlier::None => Request::Exit(exit),
     };
     let follow_up = match (locks_start, is_stopped_by_manager) {
+        (false, false) if facts.is_restart_held => FollowUp::StopService,
         (false, _) => FollowUp::None,
         (true, false) => FollowUp::StopService,
         (true, true) => FollowUp::SignalSurvivor,
@@ -154,6 +157,7 @@ mod tests {
             auto_restart: !has("manual"),
             kills_early: has("early"),
             is_unguarded: has("unguarded"),
+            is_restart_held: has("held"),
             wrapping: match (has("wrapped"), has("guarded")) {
                 (true, _) => Wrapping::Exposed,
                 (_, true) => Wrapping::Guarded,
@@ -192,6 +196,8 @@ mod tests {
             ("manual", restart, None),
             ("manual unguarded", signal, None),
             ("down unguarded", doubtful, None),
+            ("held", signal, StopService),
+            ("held down", stop, None),
             ("shared", change, None),
             ("edit", change, None),
             ("down shared", stop, None),
@@ -227,7 +233,7 @@ mod tests {
             ("guarded repeatable manual", stop, SignalSurvivor),
         ] {
             let expected = StopPlan {
-                locks_start: follow_up != None,
+                locks_start: follow_up != None && words != "held",
                 request,
                 follow_up,
             };

@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::files;
 use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, shell_quote};
 
 use super::{Properties, Systemd, run, systemctl};
 use crate::service::change::ChangeError;
@@ -44,6 +44,22 @@ impl DropIn {
 pub(super) fn plain_path(path: &Path) -> Option<&str> {
     let is_special = |it: char| it.is_control() || "\"'\\:%".contains(it);
     path.to_str().filter(|text| !text.contains(is_special))
+}
+
+/// Returns a path as one argument of a command in a unit.
+pub(super) fn quote_argument(path: &Path) -> Option<String> {
+    Some(format!("\"{}\"", plain_path(path)?.replace('$', "$$")))
+}
+
+/// Returns a shell command that appends `[Service]` settings, one per line, to the drop-in file
+/// `name.conf` of a unit and reloads systemd.
+pub fn drop_in_command(unit: &str, name: &str, settings: &str) -> String {
+    let directory = shell_quote(&format!("/etc/systemd/system/{unit}.d"));
+    let lines: Vec<String> = settings.lines().map(shell_quote).collect();
+    format!(
+        "mkdir -p {directory} && printf '%s\\n' '[Service]' {} >> {directory}/{name}.conf && systemctl daemon-reload",
+        lines.join(" ")
+    )
 }
 
 /// Writes a file into a unit's drop-in directory. Blocking.

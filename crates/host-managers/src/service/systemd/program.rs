@@ -10,7 +10,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::process::Command;
 
 use super::drop_in::{DropIn, plain_path};
-use super::{Properties, Systemd};
+use super::{Properties, Systemd, start_hold};
 use crate::commands::run_unchecked;
 use crate::service::change::{BindObstacle, ChangeError};
 
@@ -183,10 +183,7 @@ impl Systemd {
         );
         // A `chmod` in a start script would otherwise lift the start lock.
         if !unit.get("ExecStartPre").is_empty() && unit.get("RefuseManualStart") != "yes" {
-            text += &format!(
-                "[Unit]\nConditionFileIsExecutable={}\n",
-                install.program().display()
-            );
+            text.extend(start_hold::settings(install));
         }
         self.add(DropIn::Bind, &text).await?;
         match self.properties().await?.mounted_program(install) {

@@ -9,10 +9,9 @@ use aegis_updates_host_os::{Install, ProcessIdentity, files, proc, run_blocking}
 use aegis_updates_model::forecast::SaveRisk;
 use serde::{Deserialize, Serialize};
 
-use super::drop_in::{DropIn, plain_path};
-use super::{
-    MIN_STOP_TIMEOUT, PROPERTIES, Properties, Systemd, ownership, parse_time_span, stop_blocker,
-};
+use super::drop_in::{DropIn, quote_argument};
+use super::stop_settings::{MIN_STOP_TIMEOUT, stop_blocker};
+use super::{PROPERTIES, Properties, Systemd, ownership, parse_time_span, start_hold};
 use crate::service::backend::ServiceBackend as _;
 use crate::service::change::ChangeError;
 
@@ -26,7 +25,7 @@ const OWN_TIMEOUT_NOTE: &str = "# Without this file, TimeoutStopSec is ";
 pub enum StopGuard {
     /// Gives the database the time to save its data.
     LongerTimeout,
-    /// For a database that the daemon must signal itself. systemd skips a start during the lock.
+    /// For a database that the daemon must signal itself. See `start_hold`.
     StartCondition,
     /// Both, for a wrapped database. The daemon signals it, and stops the unit after its exit.
     Wrapper,
@@ -129,10 +128,9 @@ fn stop_command(
     wrapper: Option<ProcessIdentity>,
 ) -> Option<String> {
     let wrapper = wrapper.map_or(String::new(), |it| format!(" {}", it.pid));
-    let quote = |path| Some(format!("\"{}\"", plain_path(path)?.replace('$', "$$")));
     let ProcessIdentity { pid, start_ticks } = process;
-    let script = quote(script)?;
-    let program = quote(program)?;
+    let script = quote_argument(script)?;
+    let program = quote_argument(program)?;
     // With the prefix +, the unit's variables would control a process of root.
     Some(format!(
         "ExecStop=-/bin/sh {script} {pid} {start_ticks} {program}{wrapper}"
@@ -147,10 +145,8 @@ impl Systemd {
     ) -> Result<(), ChangeError> {
         let mut lines =
             vec!["# aegis-updates removes this file when its plan has ended.".to_owned()];
-        if guard != StopGuard::LongerTimeout
-            && let Some(path) = plain_path(install.program())
-        {
-            lines.push(format!("[Unit]\nConditionFileIsExecutable={path}"));
+        if guard != StopGuard::LongerTimeout && !start_hold::is_permanent(&self.unit) {
+            lines.extend(start_hold::settings(install));
         }
         lines.push("[Service]".to_owned());
         // An equal value may come from the file that this one replaces.

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use aegis_updates_host_os::start_lock::{is_locked, unlock};
-use aegis_updates_host_os::testing::{installed_mode, lock_file_path};
+use aegis_updates_host_os::start_lock::{is_locked, lock_file_path, unlock};
+use aegis_updates_host_os::testing::installed_mode;
 use aegis_updates_host_os::{Install, files};
 use aegis_updates_model::base::digest::Digest;
 
