@@ -228,7 +228,7 @@ refusals! {
         "use a new key for each distinct request";
     #[error("too many stored idempotency keys (the limit is {limit})")]
     RequestTableFull { limit: usize } = "request_table_full", TooMany, Client,
-        "retry without a key, or wait: keys expire after 24 hours";
+        "retry in ten minutes, or without a key";
     #[error("token `{id}` already exists")]
     TokenExists { id: String } = "token_exists", Unprocessable, Client,
         "choose a different ID, or revoke the existing token";

@@ -97,12 +97,13 @@ pub const CACHE_KEY_LENGTH_MAX: usize = 255;
 pub const APPROVAL_TTL: Millis = Millis::seconds(4 * 86_400);
 /// The most idempotency keys that the cluster stores.
 pub const REQUEST_KEYS_MAX: usize = 10_000;
-/// The most idempotency keys per principal. This is more than an operator or a script uses in a
-/// day.
+/// The most idempotency keys per principal.
 pub const REQUEST_KEYS_PER_PRINCIPAL_MAX: usize = 2_000;
 pub const REQUEST_KEY_LENGTH_MAX: usize = 255;
 /// How long an idempotency key is stored.
 pub const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
+/// How long an idempotency key is stored even if a newer one needs its room.
+pub const REQUEST_KEY_TTL_MIN: Millis = Millis::seconds(600);
 pub const REASON_LENGTH_MAX: usize = 1_000;
 /// The size of a release repository's metadata, apart from its targets file.
 pub const METADATA_SIZE_MAX: usize = 512 << 10;

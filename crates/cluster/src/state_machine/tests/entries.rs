@@ -17,8 +17,8 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::base::limits::{
-    REASON_LENGTH_MAX, REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_PER_PRINCIPAL_MAX,
-    RUN_STEP_MAX, TOKENS_MAX,
+    REASON_LENGTH_MAX, REQUEST_KEY_TTL, REQUEST_KEY_TTL_MIN, REQUEST_KEYS_MAX,
+    REQUEST_KEYS_PER_PRINCIPAL_MAX, RUN_STEP_MAX, TOKENS_MAX,
 };
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::Database;
@@ -133,6 +133,37 @@ fn idempotency_table_is_bounded() {
         apply_submission(&mut full, &create_plan_submission()),
         refused
     );
+}
+
+#[test]
+fn busiest_caller_loses_its_oldest_key_at_a_limit() {
+    let token = |id: usize| Principal::Token {
+        id: id.to_string(),
+        role: Role::Operator,
+    };
+    let quota = REQUEST_KEYS_PER_PRINCIPAL_MAX;
+    // First the operator is at its quota. Then the table is full, and token 0 has the most keys.
+    for (busiest, total) in [(operator(), quota + 1), (token(0), REQUEST_KEYS_MAX)] {
+        // A higher number is an older key.
+        let stored = |number: usize| Request {
+            actor: match number < quota {
+                true => busiest.clone(),
+                false => token(1 + number % 10),
+            },
+            key: key(&number.to_string(), b""),
+            wall_ms: START_WALL_MS - number as u64,
+            reply: Reply::Done,
+        };
+        let mut cluster = TestCluster::with_nodes(3);
+        cluster.state.requests = (0..total).map(stored).collect();
+        let mut submission = create_plan_submission();
+        submission.wall_ms += REQUEST_KEY_TTL_MIN.0;
+        apply_submission(&mut cluster, &submission).unwrap();
+        let requests = &cluster.state.requests;
+        assert_eq!(requests.len(), total);
+        assert!(requests.contains_key(&(operator(), "first".to_owned())));
+        assert!(!requests.contains_key(&(busiest, (quota - 1).to_string())));
+    }
 }
 
 /// The CLI always sends an idempotency key. If one token could fill the table, no operator could
