@@ -52,6 +52,37 @@ async fn restore_reads_the_repository_but_does_not_need_it() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_or_refused_restore_stays_out_of_the_log() {
+    let old = Rig::with_nodes(1).await;
+    let repository = repository();
+    old.must_apply(ME, TrustRepository { repository }.into())
+        .await;
+    let backup = send(&old, ApiRequest::get("/records")).await;
+    old.shutdown().await;
+
+    let new = Rig::with_nodes(1).await;
+    let restore = |key, epoch| {
+        let body = json!({ "cluster": "lost", "epoch": epoch, "rows": backup["rows"] });
+        let request = ApiRequest::post("/records", body).header("idempotency-key", key);
+        request.header("x-reason", "a test")
+    };
+    let first = restore("first", 1).send(&new.api).await.json();
+    let applied = new.state().head.applied;
+    for (key, epoch, code) in [
+        ("other", 1, "not_new"),
+        ("first", 2, "idempotency_key_reused"),
+    ] {
+        let response = restore(key, epoch).send(&new.api).await;
+        assert_eq!(response.json()["code"], code);
+    }
+    assert_eq!(new.state().head.applied, applied);
+    assert_eq!(restore("first", 1).send(&new.api).await.json(), first);
+    // The only new entry is the repository's metadata, which follows every accepted restore.
+    assert_eq!(new.state().head.applied, applied + 1);
+    new.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "fills a table to its limit: cargo xtask test --real"]
 async fn largest_backup_restores_with_holds_and_labels() {

@@ -15,7 +15,7 @@ use aegis_updates_api::member::Order;
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::commands::{
-    Change, Command, MarkNodeDown, OpenMembership, ReleaseSlot,
+    Change, Command, MarkNodeDown, OpenMembership, ReleaseSlot, RestoreState,
 };
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::snapshots::{configured_approvals, voter_names};
@@ -31,7 +31,7 @@ use aegis_updates_raft::store::HostClock;
 use aegis_updates_raft::view::{ConsensusView, Role};
 use serde::Deserialize as _;
 use serde_json::Value;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::clock;
 use super::evidence::SampleStore;
@@ -215,9 +215,30 @@ impl Replica {
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
         let term = self.opened_term().ok_or(Unavailable::NoLeader)?;
+        // A restore is large enough to delay the heartbeats, so it enters the log only if it can run.
+        if matches!(write.command, Command::RestoreState(_)) {
+            // An earlier attempt may be in the log already.
+            let state = timeout_at(deadline, self.state_at_log_end()).await;
+            let state = state.map_err(|_| WriteError::OutcomeUnknown)?;
+            let key = write.request.as_ref();
+            let known = RestoreState::known_result(&state, &write.actor, key, self.wall_ms());
+            if let Some(result) = known {
+                let reply = result.map_err(WriteError::Refused)?;
+                let index = state.head.applied;
+                return Ok(CommittedWrite { index, reply });
+            }
+        }
         let mut write = write.clone();
         self.fill_leader_fields(term, &mut write.command);
         self.propose_in_term(term, write, deadline).await
+    }
+
+    /// Returns the state once it includes every entry that this member's log has now.
+    async fn state_at_log_end(&self) -> Arc<State> {
+        let last_log = self.consensus().last_log.unwrap_or(0);
+        let mut applied = self.0.published.watch_index();
+        let _ = applied.wait_for(|index| *index >= last_log).await;
+        self.state()
     }
 
     /// Whether this member is excluded from Raft, because its store was restored from an older copy

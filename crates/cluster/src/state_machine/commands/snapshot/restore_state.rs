@@ -3,15 +3,17 @@
 //!
 //! The new cluster must not have plans, state snapshots or a trusted repository of its own.
 
+use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::base64::Base64;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
-use crate::state_machine::managed_state;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::submission::RequestKey;
+use crate::state_machine::{idempotency, managed_state};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreState {
@@ -24,6 +26,25 @@ pub struct RestoreState {
     pub rows: Vec<(String, Base64)>,
 }
 
+impl RestoreState {
+    /// Returns the result of a restore at `wall_ms`, if `state` determines it without the rows.
+    pub fn known_result(
+        state: &State,
+        actor: &Principal,
+        request: Option<&RequestKey>,
+        wall_ms: u64,
+    ) -> Option<Result<Reply, Refusal>> {
+        let stored = request.and_then(|it| idempotency::stored_result(state, actor, it, wall_ms));
+        stored.or_else(|| has_history(state).then_some(Err(Refusal::NotNew)))
+    }
+}
+
+fn has_history(state: &State) -> bool {
+    state.head.plans_created > 0
+        || state.head.snapshots_proposed > 0
+        || !state.repositories.is_empty()
+}
+
 impl Apply for RestoreState {
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
@@ -34,10 +55,7 @@ impl Apply for RestoreState {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let has_history = state.head.plans_created > 0
-            || state.head.snapshots_proposed > 0
-            || !state.repositories.is_empty();
-        if has_history {
+        if has_history(state) {
             return Err(Refusal::NotNew);
         }
         let to_stored_row =
