@@ -11,16 +11,19 @@ use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::ClusterView;
+use aegis_updates_model::plans::spec::Release;
 
 use super::remedy::Remedy;
 use super::unreadable_data;
-use super::wait_reasons::{Help, Wait, WaitKind};
+use super::wait_reasons::{DRIFTED, Help, Wait, WaitKind};
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
 
 /// Adds one suggestion per binary: to the first report of its drift, or else in a wait of its own.
 pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
-    add_host_problems(view, waits);
+    for wait in waits.iter_mut().filter(|wait| wait.code == DRIFTED) {
+        add_cause(state, view, wait);
+    }
     if state.active_plan().is_some() {
         return;
     }
@@ -39,7 +42,7 @@ pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait
         let help = roll_help(state, view, digest, first, &names);
         let reports_drift = |wait: &&mut Wait| {
             let subject = wait.subject.as_deref();
-            wait.code == "drifted" && subject.is_some_and(|name| names.contains(&name))
+            wait.code == DRIFTED && subject.is_some_and(|name| names.contains(&name))
         };
         if let Some(wait) = waits.iter_mut().find(reports_drift) {
             wait.help.insert(0, help);
@@ -53,19 +56,43 @@ pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait
     }
 }
 
-/// Adds the host's problem to each report of drift. A node has only one wait, and the problem can be
-/// the cause of the drift, such as a start from a shared binary.
-fn add_host_problems(view: &ClusterView, waits: &mut [Wait]) {
-    let problem_of = |subject: &str| {
-        let name: NodeName = subject.parse().ok()?;
-        let sample = view.fresh_sample(&name)?;
-        sample.remarks.problem.clone()
-    };
-    for wait in waits.iter_mut().filter(|wait| wait.code == "drifted") {
-        if let Some(problem) = wait.subject.as_deref().and_then(problem_of) {
-            wait.detail = format!("{}; {problem}", wait.detail);
+/// Adds what the host knows to a report of drift. A node has only one wait, and the host's problem can be
+/// the cause of the drift.
+fn add_cause(state: &State, view: &ClusterView, wait: &mut Wait) -> Option<()> {
+    let name: NodeName = wait.subject.as_deref()?.parse().ok()?;
+    let node = state.nodes.get(&name)?;
+    let remarks = &view.fresh_sample(&name)?.remarks;
+    if let Some(file) = &remarks.shared_binary
+        && let Some(release) = unplanned_release(state, node)
+    {
+        wait.detail = format!(
+            "{name} runs {} without data checks, because it was restarted, as after a crash, from the shared \
+             binary {file}, which follows the newest release on its host ({})",
+            release.version,
+            node.drift.as_ref()?
+        );
+        for help in &mut wait.help {
+            help.when = "to keep that release, after you have checked the data".to_owned();
         }
     }
+    wait.detail = format!("{}; {}", wait.detail, remarks.problem.as_ref()?);
+    Some(())
+}
+
+/// Returns the release that the node runs, if plans have rolled it only to other nodes.
+fn unplanned_release<'a>(state: &'a State, node: &Node) -> Option<&'a Release> {
+    let mut found = None;
+    for plan in state.plans.values().filter(|plan| plan.is_update()) {
+        if let Some(release) = &plan.release
+            && node.database.digest == Some(release.sha256)
+        {
+            if plan.nodes.get(&node.name).is_some_and(|it| it.permitted) {
+                return None;
+            }
+            found = Some(release);
+        }
+    }
+    found
 }
 
 /// Returns the externally installed binary, if the database runs another one.

@@ -3,6 +3,7 @@
 //! The leader's safety checks read the sample, and `status` shows it. A sample has room for only one
 //! problem, so `most_urgent_problem` ranks them.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use aegis_updates_host_database::aegis::CommandLine;
@@ -38,6 +39,9 @@ impl Executor {
         let problem = self.most_urgent_problem(ledger, probe, switch, start_refusal);
         let has_process_error = probe.process_error.is_some();
         let is_binary_replaced = database.digest.is_some() && database.digest != database.installed;
+        let is_running =
+            |file: &&Path| probe.process.is_some_and(|it| proc::executes(it.pid, file));
+        let shared_binary = self.paths.install.shared().filter(is_running);
         let forecasts = || protector.map(|it| it.forecasts());
         Sample {
             replication: probe.replication.clone(),
@@ -71,6 +75,7 @@ impl Executor {
                 unit_to_reload: probe.manager.unit_to_reload.clone(),
                 replaced_binary: is_binary_replaced
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),
+                shared_binary: shared_binary.map(|it| it.display().to_string()),
                 awaits_unsealing: protector.is_some_and(|it| it.secrets.awaits_unsealing()),
                 peers: self.read_peers(probe).await,
                 // The caller sets these two with `FenceCause::add_to`, if a fence outlasts a failed restart.

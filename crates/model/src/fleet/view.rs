@@ -112,6 +112,8 @@ pub struct Remarks {
     pub changed_settings: Option<String>,
     /// The path of the installed binary, quoted for a shell, while the database runs another one.
     pub replaced_binary: Option<String>,
+    /// The path of the binary that several nodes share, while the database runs that file.
+    pub shared_binary: Option<String>,
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,

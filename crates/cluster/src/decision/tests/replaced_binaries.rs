@@ -66,6 +66,32 @@ fn drift_does_not_hide_a_start_from_the_shared_binary() {
 }
 
 #[test]
+fn crash_into_the_shared_release_is_not_blamed_on_an_outside_change() {
+    for (running, is_permitted, is_blamed) in [
+        ("new", false, false),
+        ("new", true, true),
+        ("packaged", false, true),
+    ] {
+        let mut fixture = Fixture::with_nodes(3);
+        fixture.plan().status = Status::Cancelled;
+        replace(&mut fixture, 2, running.as_bytes());
+        let node = fixture.node(2);
+        node.database.digest = node.database.installed;
+        let name = node.name.clone();
+        fixture.plan().nodes.get_mut(&name).unwrap().permitted = is_permitted;
+        let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+            panic!("the host should have a recent sample");
+        };
+        std::sync::Arc::make_mut(sample).remarks.shared_binary = Some("/opt/db".to_owned());
+        let waits = explain(&fixture.state, &fixture.view);
+        let wait = waits.iter().find(|wait| wait.code == "drifted").unwrap();
+        assert_eq!(wait.detail.contains("outside aegis-updates"), is_blamed);
+        assert_eq!(wait.detail.contains("shared binary /opt/db"), !is_blamed);
+        assert_eq!(wait.help[0].command, "aegis-updates node accept n2");
+    }
+}
+
+#[test]
 fn node_accept_is_not_offered_until_the_host_has_examined_the_binary() {
     for (examined, is_offered) in [
         (None, true),
