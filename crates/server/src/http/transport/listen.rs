@@ -15,8 +15,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,6 +32,8 @@ const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// The delay after a failed accept. If file descriptors ran out, this gives other connections time
 /// to close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a new connection has to send its request before a full listener closes it.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(500);
 /// How long in-flight responses get to finish when the daemon stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -96,6 +98,8 @@ struct Server {
     stop: CancellationToken,
     /// A permit per open connection. Further connections wait in the kernel's backlog.
     connections: Arc<Semaphore>,
+    /// Makes each connection close once it is idle, so that idle clients cannot lock others out.
+    full: Arc<Notify>,
     tasks: TaskTracker,
 }
 
@@ -107,6 +111,7 @@ impl Server {
             client: None,
             stop,
             connections: Arc::new(Semaphore::new(open_files::connections_max())),
+            full: Arc::default(),
             tasks: TaskTracker::new(),
         }
     }
@@ -117,13 +122,18 @@ impl Server {
         accept: impl Fn() -> F,
     ) -> Option<(OwnedSemaphorePermit, T)> {
         let accepted = async {
-            let permit = Arc::clone(&self.connections).acquire_owned().await.ok()?;
+            let permit = loop {
+                match timeout(ACCEPT_PAUSE, Arc::clone(&self.connections).acquire_owned()).await {
+                    Ok(permit) => break permit.ok()?,
+                    Err(_) => self.full.notify_waiters(),
+                }
+            };
             loop {
                 match accept().await {
                     Ok(accepted) => return Some((permit, accepted)),
                     Err(error) => {
                         tracing::warn!(%error, "failed to accept a connection");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        sleep(ACCEPT_PAUSE).await;
                     }
                 }
             }
@@ -152,9 +162,13 @@ impl Server {
             .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
+        let must_make_room = async {
+            sleep(FIRST_REQUEST_GRACE).await;
+            self.full.notified().await;
+        };
         let result = tokio::select! {
             result = connection.as_mut() => result,
-            () = self.stop.cancelled() => {
+            _ = self.stop.run_until_cancelled(must_make_room) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -173,7 +187,6 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
-    use tokio::time::sleep;
 
     use super::*;
 
@@ -199,6 +212,31 @@ mod tests {
             served.is_ok(),
             "the server did not close the stalled connection"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_listener_closes_idle_connections_but_finishes_responses() {
+        let keep_alive = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
+        for (request, least) in [(&b""[..], 0), (keep_alive, RESPONSE_SIZE)] {
+            let mut server = server();
+            server.connections = Arc::new(Semaphore::new(1));
+            let accept = || server.accept_next(|| async { Ok(()) });
+            let (mut client, stream) = duplex(1_024);
+            client.write_all(request).await.unwrap();
+            let permit = accept().await;
+            let first = async {
+                server.serve(stream).await;
+                drop(permit);
+            };
+            let reader = async {
+                sleep(FIRST_REQUEST_GRACE * 2).await;
+                client.read_to_end(&mut Vec::new()).await.unwrap()
+            };
+            let second = timeout(FIRST_REQUEST_GRACE * 3, accept());
+            let ((), received, second) = tokio::join!(first, reader, second);
+            assert!(second.is_ok(), "the second connection was not accepted");
+            assert!(received >= least, "{received}");
+        }
     }
 
     /// The whole response takes longer than the stall timeout, but no single write does.
