@@ -65,7 +65,8 @@ pub(crate) async fn watch(
     }
 }
 
-/// Downloads the repository's metadata and commits it if its versions have changed.
+/// Downloads the repository's metadata and commits it if its versions have changed, or if the stored copy
+/// was imported.
 async fn refresh_metadata(service: &MemberService, repository: &Repository) -> Result<(), Cause> {
     let to_cause = |error: TrustError| match error.is_too_large() {
         true => Cause::TooLarge(error.to_string()),
@@ -74,7 +75,7 @@ async fn refresh_metadata(service: &MemberService, repository: &Repository) -> R
     let read = service.read_repository(repository.clone(), MetadataSource::Origin);
     let metadata = read.await.map_err(to_cause)?.metadata;
     let stored = repository.metadata.versions;
-    if metadata.versions == stored {
+    if metadata.versions == stored && !repository.metadata.is_imported {
         return Ok(());
     }
     if !metadata.versions.may_replace(&stored) {

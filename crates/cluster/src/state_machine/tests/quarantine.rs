@@ -106,6 +106,28 @@ pub(crate) fn revoke(cluster: &mut TestCluster, version: u64) -> Result<Reply, R
 }
 
 #[test]
+fn download_of_imported_metadata_ends_the_import() {
+    let mut cluster = TestCluster::with_nodes(3);
+    trust_repository(&mut cluster);
+    for (is_imported, reply, stays_imported) in [
+        (true, Reply::Done, true),
+        (true, Reply::Unchanged, true),
+        (false, Reply::Done, false),
+        (false, Reply::Unchanged, false),
+    ] {
+        let mut metadata = Metadata {
+            is_imported,
+            ..Metadata::default()
+        };
+        metadata.versions.timestamp = 1;
+        let result = cluster.apply_as_member(1, UpdateMetadata { metadata }.into());
+        assert_eq!(result, Ok(reply));
+        let stored = &cluster.state.repositories[&()].metadata;
+        assert_eq!(stored.is_imported, stays_imported);
+    }
+}
+
+#[test]
 fn unhealthy_release_is_quarantined_until_lifted() {
     let mut cluster = plan_failed_with(Class::HealthGateFailed);
     let refused = cluster.apply_as_operator(create_plan());

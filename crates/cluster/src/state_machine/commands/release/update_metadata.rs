@@ -31,8 +31,11 @@ impl Apply for UpdateMetadata {
         // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
         let current = repository.metadata.versions;
+        // A download of what was imported shows that the cluster can follow the repository.
+        let ends_import = repository.metadata.is_imported && !metadata.is_imported;
+        let is_known = metadata.versions == current && !ends_import;
         // Another member may have fetched and stored newer metadata in the meantime.
-        if metadata.versions == current || !metadata.versions.may_replace(&current) {
+        if is_known || !metadata.versions.may_replace(&current) {
             return Ok(Reply::Unchanged);
         }
         let size = metadata.size() + repository.root.len();
