@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::as_number;
+use super::process_list::as_number;
 
 pub(super) const KEY: &str = "kill_timeout";
 /// What PM2 uses if the setting is missing.

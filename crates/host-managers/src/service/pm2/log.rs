@@ -1,6 +1,7 @@
 //! Selects an application's last lines from the output of `pm2 logs`.
 
-use super::JITLESS_WARNING;
+/// What Node.js prints when it runs with `--jitless`.
+const JITLESS_WARNING: &str = "Warning: disabling flag";
 
 /// `pm2 logs` reads only 200 bytes for each requested line, so its output can start in mid-line.
 /// Requesting more moves that cut before the last `lines`, which are all that the caller keeps.
