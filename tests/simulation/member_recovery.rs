@@ -87,3 +87,14 @@ fn node_that_was_removed_in_its_restart_returns_to_service() {
         );
     }
 }
+
+/// In this seed, a rollback ends while a node that has rejoined still runs the release (I10).
+#[test]
+fn rollback_reports_a_rejoined_node_on_the_release() {
+    let world = simulate(2125, false);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
+}

@@ -63,6 +63,11 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &|state, context, plan| fail_diverged_nodes(state, context, plan, host),
         &|state, context, plan| handle_node_failures(state, context, plan, host),
         &roll_back_interrupted_hard_fork,
+        // A rollback that began above can end in this entry, and must count the nodes that have rejoined.
+        &|state, context, _| {
+            removed_nodes::settle(state, context);
+            Ok(())
+        },
         &roll_back_drifted_nodes,
         &roll_back_retried_nodes,
         &mark_untouched_rolled_back,

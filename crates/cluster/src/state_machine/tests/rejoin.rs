@@ -2,9 +2,11 @@
 //! plan has updated.
 
 use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::data::status::{LossCause, LostData};
-use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
 use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::scopes::Scope;
@@ -97,6 +99,24 @@ fn rollback_fails_if_rejoined_node_has_not_reported_or_is_not_armed() {
         report_running(&mut cluster, new_binary());
         assert_rollback_includes_canary(&cluster);
     }
+}
+
+#[test]
+fn rollback_that_begins_and_ends_in_one_entry_counts_a_rejoined_node() {
+    let mut cluster = rejoined_canary();
+    cluster.node(2).observe_only = true;
+    report_running(&mut cluster, new_binary());
+    // `n3` fails on its old binary, so it has nothing to roll back.
+    cluster.start_update(3);
+    cluster.node(3).database = healthy(old_binary());
+    let failed = IntentResult::Failed {
+        step: Step::Swapping,
+        class: Class::HealthGateFailed,
+        detail: "the swap failed".to_owned(),
+    };
+    cluster.report_result(3, failed, true).unwrap();
+    assert_eq!(cluster.status(), Status::Failed);
+    assert_rollback_includes_canary(&cluster);
 }
 
 #[test]
