@@ -2,6 +2,7 @@
 //! product.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use aegis_updates_host_release::testing::summarize;
 use aegis_updates_host_release::{SignedRelease, VerifiedRepository};
@@ -27,7 +28,7 @@ pub struct Publisher {
 impl Publisher {
     pub fn new() -> Self {
         let verified = VerifiedRepository {
-            releases: Vec::new(),
+            releases: Arc::default(),
             metadata: Metadata::default(),
             ignored: Vec::new(),
             expires_wall_ms: u64::MAX,
@@ -68,11 +69,11 @@ impl Publisher {
             size: 1,
             builders: Ok(BTreeSet::new()),
         };
-        self.verified.releases.insert(0, signed);
+        Arc::make_mut(&mut self.verified.releases).insert(0, signed);
     }
 
     pub fn manifest(&mut self, version: Version) -> &mut Manifest {
-        let mut releases = self.verified.releases.iter_mut();
+        let mut releases = Arc::make_mut(&mut self.verified.releases).iter_mut();
         let release = releases.find(|it| it.sha256 == digest(version));
         &mut release.unwrap().manifest
     }

@@ -312,6 +312,7 @@ impl LocalRepository {
     }
 
     /// Applies `change` to the repository and signs the result as the next metadata version.
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
     async fn edit(
         &self,
         keys: &[PathBuf],

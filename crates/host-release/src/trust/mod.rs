@@ -13,6 +13,7 @@ mod converted;
 pub(crate) mod editor;
 mod error;
 pub(crate) mod keys;
+mod last_read;
 pub(crate) mod offline;
 mod packing;
 pub(crate) mod publish;
@@ -24,7 +25,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::spec::Binary;
@@ -37,6 +38,7 @@ use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::{self, PemObject as _};
 use tempfile::TempDir;
 
+use self::last_read::LastRead;
 use self::transport::MetadataSource;
 pub use self::verify::{SignedRelease, VerifiedRepository};
 use aegis_updates_host_os::files::{io_context, read_if_present, write_durably};
@@ -69,6 +71,7 @@ pub struct Keyring {
     verifiers: Vec<PathBuf>,
     /// The file that lists the digests of the binaries that the operators built themselves.
     rebuilt: Option<PathBuf>,
+    last_read: Arc<Mutex<Option<Arc<LastRead>>>>,
 }
 
 impl Keyring {
@@ -80,6 +83,7 @@ impl Keyring {
             builders_needed: configured.builders_needed,
             verifiers: configured.tee_verifiers.clone(),
             rebuilt: configured.rebuilt.clone(),
+            last_read: Arc::default(),
         }
     }
 

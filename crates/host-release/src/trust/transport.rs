@@ -52,9 +52,9 @@ impl MetadataSource {
         Ok(Self::InMemory(super::packing::unpack(metadata)?.into()))
     }
 
-    pub fn from_client(client: Client) -> Self {
+    pub fn from_client(client: impl Into<Arc<Client>>) -> Self {
         Self::Fetched {
-            client: Arc::new(client),
+            client: client.into(),
             downloaded: Arc::default(),
         }
     }
@@ -72,7 +72,7 @@ impl MetadataSource {
         }
     }
 
-    async fn read_file(&self, url: &Url) -> Result<String, TransportError> {
+    pub(super) async fn read_file(&self, url: &Url) -> Result<String, TransportError> {
         let name = url.path().rsplit('/').next().unwrap_or_default();
         let not_found = || TransportError::new(TransportErrorKind::FileNotFound, url.as_str());
         let transport_error = |cause: Box<dyn StdError + Send + Sync>| {

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 use aegis_updates_host_os::{files, run_blocking};
 use aegis_updates_model::base::digest::Digest;
@@ -43,7 +44,7 @@ const UNTRUSTED: &str = "untrusted_repository";
 #[derive(Debug, Clone)]
 pub struct VerifiedRepository {
     /// The releases of this cluster's product, newest first.
-    pub releases: Vec<SignedRelease>,
+    pub releases: Arc<Vec<SignedRelease>>,
     pub metadata: Metadata,
     /// Why entries of the repository do not count as releases.
     pub ignored: Vec<String>,
@@ -141,7 +142,7 @@ pub(crate) async fn read(
             files: files.loaded_files(),
             ..summarize(&releases, wall_ms)
         },
-        releases,
+        releases: Arc::new(releases),
         ignored: ignored(&loaded),
         expires_wall_ms: earliest_expiry_ms,
         newer_root,
@@ -398,8 +399,9 @@ impl VerifiedRepository {
 
     /// Returns the release with this version for this host's platform, if it is unambiguous.
     pub fn find(&self, version: &Version) -> Option<&SignedRelease> {
+        let own = platform();
         let releases = self.releases.iter();
-        let releases = releases.filter(|release| release.manifest.platform == platform());
+        let releases = releases.filter(|release| release.manifest.platform == own);
         let mut matching =
             version::select(version, releases, |it| &it.manifest.version).into_iter();
         let first_match = matching.next()?;

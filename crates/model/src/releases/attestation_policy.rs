@@ -8,7 +8,7 @@ use super::enclave;
 use super::manifest::Manifest;
 use crate::base::digest::Digest;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct AttestationPolicy {
     /// The trusted builders. `None` if no build certificates are required.
     pub builders: Option<Builders>,

@@ -23,8 +23,8 @@ use aegis_updates_host_database::{Adapter, Peer};
 use aegis_updates_host_managers::ProcessManager;
 use aegis_updates_host_os::{excerpts, files, free_space, proc, run_blocking};
 use aegis_updates_host_release::{
-    BinaryError, Client, InspectRequest, InspectionFinding, Inspector, MetadataSource, TrustError,
-    Upload, VerifiedRepository, published_digest, release_dirs, require_writable,
+    BinaryError, Client, InspectRequest, InspectionFinding, Inspector, TrustError, Upload,
+    VerifiedRepository, published_digest, release_dirs, require_writable,
 };
 use aegis_updates_model::base::address::{host_and_port, port_of};
 use aegis_updates_model::base::digest::Digest;
@@ -307,15 +307,10 @@ impl LocalHost for DaemonHost {
         Box::pin(async move {
             // Without an allowlist, verify the stored copy of the metadata instead of downloading
             // it.
-            let files = match origins {
-                Some(origins) => MetadataSource::from_client(
-                    self.client(origins)
-                        .map_err(|error| TrustError::Unreadable(format!("{error:#}")))?,
-                ),
-                None => MetadataSource::stored(&repository.metadata)?,
-            };
+            let client = origins.map(|origins| self.client(origins)).transpose();
+            let client = client.map_err(|error| TrustError::Unreadable(format!("{error:#}")))?;
             let keyring = &self.paths.keyring;
-            keyring.read_repository(&repository, files, wall_ms).await
+            keyring.read_or_reuse(repository, client, wall_ms).await
         })
     }
 

@@ -339,7 +339,7 @@ impl LocalHost for StubHost {
             }
             Ok(VerifiedRepository {
                 ignored: Vec::new(),
-                releases: Vec::new(),
+                releases: Arc::default(),
                 metadata: repository.metadata,
                 expires_wall_ms: 4_102_444_800_000,
                 newer_root: None,

@@ -476,10 +476,10 @@ impl RepositoryService for InMemoryService {
         };
         let verified = VerifiedRepository {
             ignored: Vec::new(),
-            releases: vec![
+            releases: Arc::new(vec![
                 signed_release("1.3.0", Some("it loses writes")),
                 signed_release("1.2.0", None),
-            ],
+            ]),
             metadata: repository.metadata.clone(),
             expires_wall_ms: 4_102_444_800_000,
             newer_root: None,

@@ -6,8 +6,10 @@
 
 use std::path::Path;
 
-use aegis_updates_api::releases::{Release, Releases};
+use aegis_updates_api::client::Error;
+use aegis_updates_api::releases::Release;
 use aegis_updates_host_release::keys::digest;
+use aegis_updates_model::plans::version::parse_requested;
 use aegis_updates_model::releases::provenance::Provenance;
 
 use super::cells::{format_size, names};
@@ -75,17 +77,21 @@ pub(crate) async fn verify(
 }
 
 async fn find_signed_release(session: &Session, version: &str) -> Result<Release, Failure> {
-    let response: Releases = session.client.releases().await?;
-    if response.url.is_none() {
+    if let Ok(requested) = parse_requested(version) {
+        match session.client.release(&requested).await {
+            Ok(response) => return Ok(response.release),
+            Err(Error::Refused(error)) if error.body.code == "no_such_release" => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if session.client.roots().await?.url.is_none() {
         return Err(Failure::usage(
             "this cluster trusts no release repository; run `aegis-updates release trust ROOT --at URL` first",
         ));
     }
-    response.find(version).ok_or_else(|| {
-        Failure::usage(format!(
-            "{version} is not a signed release; list the signed releases with `aegis-updates release list`"
-        ))
-    })
+    Err(Failure::usage(format!(
+        "{version} is not a signed release; list the signed releases with `aegis-updates release list`"
+    )))
 }
 
 fn source(provenance: &Option<Provenance>) -> String {

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
-use aegis_updates_api::releases::Releases;
 use aegis_updates_cluster::advice::wait_reasons::WaitKind;
 use aegis_updates_host::secrets::remaining_export;
 use aegis_updates_host::{CheckFailure, secrets};
@@ -272,8 +271,8 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         let client = local_client(config, Some(Consistency::Local))?;
         let cluster: Cluster = client.cluster().await.ok()?;
         let warning = unrestricted_warning(&cluster.settings?.url_allow)?;
-        let releases: Releases = client.releases().await.ok()?;
-        releases.url.is_none().then_some(warning)
+        let roots = client.roots().await.ok()?;
+        roots.url.is_none().then_some(warning)
     };
     let expiring = super::certificates::describe(config, path, WaitKind::Offer);
     let setup = super::database_setup::warnings(config, pid).await;

@@ -98,13 +98,14 @@ async fn set_sharing(call: Call, body: SharingPolicy) -> Result<WriteOutcome, Pr
 }
 
 async fn evaluate(call: Call, body: Evaluate) -> Result<Activation, Problem> {
-    let version = release_version(&body.version)?.to_string();
-    let listing = releases::list(call).await?;
+    let version = release_version(&body.version)?;
+    let listing = releases::describe(call, Some(&version)).await?;
     listing.url.as_ref().ok_or(Refusal::NoRepository)?;
     let not_signed = || {
         Kind::ReleaseRefused
             .problem(format!("{version} is not a signed release"))
             .help("run `aegis-updates release list` to see the signed releases")
     };
-    Ok(listing.find(&version).ok_or_else(not_signed)?.activation)
+    let release = listing.find(&version.to_string());
+    Ok(release.ok_or_else(not_signed)?.activation)
 }

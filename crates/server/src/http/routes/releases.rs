@@ -23,6 +23,7 @@ use aegis_updates_host_release::{SignedRelease, TrustError, VerifiedRepository};
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::releases::repository::{Metadata, Repository};
+use semver::Version;
 
 use super::resolve_release::release_version;
 use crate::control::service::MetadataSource;
@@ -55,16 +56,22 @@ async fn roots(call: Call) -> Result<Roots, Problem> {
 }
 
 async fn show(call: Call) -> Result<ReleaseResponse, Problem> {
-    let version = release_version(call.param("release"))?.to_string();
-    let release = list(call).await?.find(&version);
+    let version = release_version(call.param("release"))?;
+    let listing = describe(call, Some(&version)).await?;
+    let release = listing.find(&version.to_string());
     let unknown = || Kind::NoSuchRelease.problem(format!("{version} is not a signed release"));
     Ok(ReleaseResponse {
         release: release.ok_or_else(unknown)?,
     })
 }
 
-/// Lists the uploaded releases and, if a repository is trusted, its signed releases.
-pub(crate) async fn list(call: Call) -> Result<Releases, Problem> {
+async fn list(call: Call) -> Result<Releases, Problem> {
+    describe(call, None).await
+}
+
+/// Lists the uploaded releases and, if a repository is trusted, its signed releases. With `only`, it
+/// omits the signed releases of other versions.
+pub(crate) async fn describe(call: Call, only: Option<&Version>) -> Result<Releases, Problem> {
     let state_read = call.read().await?;
     let uploads = state_read
         .state
@@ -92,7 +99,11 @@ pub(crate) async fn list(call: Call) -> Result<Releases, Problem> {
     let (state, hosts) = (&state_read.state, call.hosts().await);
     let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
     let health_reasons: Vec<Reason> = automatic::unhealthy_nodes(state, sample).collect();
-    let releases = verified.releases.iter().map(|signed_release| {
+    let is_selected = |release: &&SignedRelease| {
+        only.is_none_or(|version| version.cmp_precedence(&release.manifest.version).is_eq())
+    };
+    let selected = verified.releases.iter().filter(is_selected);
+    let releases = selected.map(|signed_release| {
         let mut reasons = roll_newest::reasons(state, &repository, &signed_release.to_release());
         reasons.extend(health_reasons.iter().cloned());
         describe_release(&verified, signed_release, state, reasons)

@@ -231,7 +231,7 @@ fn not_signed_error(
     let ignored = verified.ignored.first().map(|why| format!("; {why}"));
     let newest = newest + &ignored.unwrap_or_default();
     let to_problem = |message| Kind::ReleaseRefused.problem(message);
-    let builds = version::select(version, &verified.releases, |it| &it.manifest.version);
+    let builds = version::select(version, verified.releases.iter(), |it| &it.manifest.version);
     let builds: BTreeSet<&Version> = builds.iter().map(|it| &it.manifest.version).collect();
     match verified.find(version) {
         None if builds.len() > 1 => several_builds(version, &builds),
