@@ -207,11 +207,17 @@ impl JournalFilter {
         let mut scanned = 0;
         // Read one extra record to learn whether there is another page.
         let mut count = limit + 1;
+        // The log index of the plan's creation, once the scan has reached it.
+        let mut created_index = 0;
         let has_more = 'scan: loop {
             let batch = read(from, count).await?;
             for record in &batch {
-                if self.is_past_range(order, record) {
+                if record.index < created_index || self.is_past_range(order, record) {
                     break 'scan false;
+                }
+                if matches!(record.fact, Fact::PlanCreated { plan, .. } if self.plan == Some(plan))
+                {
+                    created_index = record.index;
                 }
                 if self.includes(record) {
                     if records.len() == limit {
@@ -307,6 +313,18 @@ mod tests {
         let (page, _) = first_page(&filter, Order::Oldest, &oldest, 5);
         assert_eq!(indexes_and_cursor(&page), (vec![3], None));
         assert_eq!(page.seen, Some(JournalCursor(10, 0)));
+    }
+
+    #[test]
+    fn newest_records_of_a_plan_end_at_its_creation() {
+        let filter = JournalFilter {
+            plan: Some(PlanId(4_998)),
+            ..JournalFilter::default()
+        };
+        let newest = records((1..=5_000).rev());
+        let (page, loaded) = first_page(&filter, Order::Newest, &newest, 30);
+        assert_eq!(indexes_and_cursor(&page), (vec![4_998], None));
+        assert!(loaded < 100, "{loaded}");
     }
 
     #[test]
