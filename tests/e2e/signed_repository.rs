@@ -2,11 +2,14 @@
 //! releases through the CLI.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use aegis_updates_host_release::LocalRepository;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::run_cli_ok;
 use aegis_updates_testbed::support::release::reference_node;
+use tough::schema::Target;
 
 /// A release repository that the origin serves, and its signing keys.
 pub struct SignedRepository<'a> {
@@ -75,6 +78,19 @@ impl<'a> SignedRepository<'a> {
         ];
         self.run_release_command(&[&add, flags].concat()).await;
         binary
+    }
+
+    /// Signs many entries at once, by name, without adding their files.
+    pub async fn sign_targets(&self, targets: impl Iterator<Item = (String, Target)>) {
+        let repository = LocalRepository::new(self.directory.clone());
+        let keys = [self.key_path("key").into()];
+        let signed = repository.edit(&keys, Duration::from_hours(30 * 24), |editor| {
+            for (name, target) in targets {
+                editor.add_target(name, target).unwrap();
+            }
+            Ok(())
+        });
+        signed.await.unwrap();
     }
 
     /// Revokes a release. Tests look for the fixed reason in the CLI's output.

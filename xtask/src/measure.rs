@@ -13,12 +13,14 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   away-large [--count N]
   away-pm2 [--count N]
   away-secrets [--count N]
+  away-audit-log [--count N] [--megabytes N]
   direct
   conversion
   idle [--seconds N]
   sharing [--megabytes N]
   rehearsal
   watchers
+  everyday [--count N]
   history
   page
   crowd [--minutes N]
@@ -67,6 +69,9 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     }
     if benchmark == "direct" {
         packages::install_missing(&[lab::PYTHON_REQUESTS])?;
+    }
+    if benchmark == "everyday" {
+        packages::install_missing(&[("/usr/bin/time", "time")])?;
     }
     let build_env = setup::test_env()?;
     rows.iter()

@@ -1,7 +1,6 @@
 //! Measures the CPU and memory use of each member of an idle cluster, for aegis-updates and for
 //! etcd. `SECONDS` sets the duration.
 
-use std::fs;
 use std::time::Duration;
 
 use aegis_updates_testbed::etcd::UnmanagedEtcd;
@@ -11,6 +10,7 @@ use aegis_updates_testbed::variables::env_number;
 use tokio::time::{Instant, sleep};
 
 use super::TIMINGS;
+use super::usage::{CpuMeter, memory_kib};
 
 /// Time for the cluster to finish forming and for its first health probes to complete.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -42,12 +42,11 @@ async fn etcd() {
 async fn measure(members: Vec<(String, u32)>, leader: &str) {
     let before: Vec<_> = members
         .into_iter()
-        .map(|(name, pid)| (name, pid, cpu_time(pid), Instant::now()))
+        .map(|(name, pid)| (name, pid, CpuMeter::start(&[pid]), Instant::now()))
         .collect();
     sleep(Duration::from_secs(env_number("SECONDS").unwrap_or(30))).await;
-    for (name, pid, cpu_before, sampled_at) in before {
-        let core_fraction =
-            (cpu_time(pid) - cpu_before).as_secs_f64() / sampled_at.elapsed().as_secs_f64();
+    for (name, pid, meter, sampled_at) in before {
+        let core_fraction = meter.used().as_secs_f64() / sampled_at.elapsed().as_secs_f64();
         println!(
             "measure idle: {name} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
             name == leader,
@@ -56,23 +55,4 @@ async fn measure(members: Vec<(String, u32)>, leader: &str) {
             memory_kib(pid, "RssAnon"),
         );
     }
-}
-
-/// Returns the total CPU time of the process's threads.
-fn cpu_time(pid: u32) -> Duration {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-    let thread_times_ns = threads.map(|thread| {
-        let text = fs::read_to_string(thread.unwrap().path().join("schedstat")).unwrap();
-        // The first field is the time spent on a CPU, in nanoseconds.
-        let first = text.split(' ').next().unwrap();
-        first.parse::<u64>().unwrap()
-    });
-    Duration::from_nanos(thread_times_ns.sum())
-}
-
-/// Returns a field of `/proc/PID/status`, in KiB.
-fn memory_kib(pid: u32, field: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }

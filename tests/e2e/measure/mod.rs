@@ -4,11 +4,13 @@
 //! and with constant fsync load on the disk.
 
 mod etcd_roll;
+mod everyday;
 mod failover;
 mod idle;
 mod leadership;
 mod page;
 mod sharing;
+mod usage;
 mod write_outage;
 mod writers;
 

@@ -2,9 +2,11 @@
 //! writes, in a roll and in a rollback that converts no data. `script` has the baselines. `N` sets
 //! the number of rounds, and `BASELINES` lists other builds to measure in the same rounds.
 
+mod audit_log;
 mod conversion;
 pub(super) mod data;
 mod direct;
+mod one_node;
 mod pm2;
 mod profile;
 mod script;

@@ -112,6 +112,8 @@ pub const TABLE: &[Selection] = table! {
     "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::thousand";
     "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::small_beside_a_large_one";
     "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::small_beside_several_large_ones";
+    // Time behind the fence with a full audit log, and the size of the copy.
+    "measure away-audit-log": Manual, WithAegis, e2e "real_aegis::rotation_time::audit_log::full";
     // Failed requests and the longest wait without a load balancer.
     "measure direct": Manual, WithAegis, e2e "real_aegis::rotation_time::direct::clients";
     // Time and memory of a rollback that converts documents.
@@ -126,6 +128,8 @@ pub const TABLE: &[Selection] = table! {
     "measure rehearsal": Manual, WithAegis, e2e "real_aegis::rehearsal_cost::measure";
     // Effect on write throughput of clients that watch a plan.
     "measure watchers": Manual, Workspace, api "watchers::watchers";
+    // Cost of each everyday command with ten times the usual history.
+    "measure everyday": Manual, Workspace, e2e "measure::everyday::everyday";
     // Status latency and restart time after many plans.
     "measure history": Manual, Workspace, api "growth::history";
     "measure page": Manual, Workspace, e2e "measure::page::page";

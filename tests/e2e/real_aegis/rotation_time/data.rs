@@ -117,7 +117,7 @@ pub async fn load(cluster: &Cluster, source: &Path) {
     stage::observe(cluster).await;
 }
 
-fn move_files(from: &Path, to: &Path) {
+pub fn move_files(from: &Path, to: &Path) {
     if from.is_dir() {
         fs::create_dir_all(to).unwrap();
         for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {

@@ -2,29 +2,20 @@
 //! that restarts Aegis and writes the secrets, which it already has, over one connection.
 
 use std::path::Path;
-use std::time::Duration;
 
 use aegis_updates_http_client::{TlsTrust, builder};
-use aegis_updates_testbed::cluster::{Installed, Options};
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::stage::{self, run_cli_ok};
-use aegis_updates_testbed::timings::Timings;
+use aegis_updates_testbed::stage;
 use aegis_updates_testbed::variables::env_number;
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
-use super::profile::record_effects;
 use super::script::start_node;
-use super::{
-    POLL_INTERVAL, Samples, add_samples, builds, print_accuracy, print_medians, print_ratios,
-};
+use super::{Samples, add_samples, builds, one_node, print_accuracy, print_medians, print_ratios};
 use crate::real_aegis::traffic::Client;
 use crate::real_aegis::{NEW, OLD, prebuilt_server};
-
-/// The client gives up after this time and connects again, instead of waiting for its next SYN.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A name and a value.
 type Secret = (String, String);
@@ -88,46 +79,13 @@ async fn write_secrets(address: &str, secrets: &[Secret]) {
     }
 }
 
-/// Returns the time between the last response of the old version and the first of the new one.
-async fn time_closed(address: &str) -> u64 {
-    let mut last_response = Instant::now();
-    loop {
-        match timeout(ATTEMPT_TIMEOUT, super::data::wait_until_healthy(address)).await {
-            Ok(version) if version == NEW => return last_response.elapsed().as_millis() as u64,
-            Ok(_) => last_response = Instant::now(),
-            Err(_) => {}
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 async fn roll(updater: &Path, old: &Release, new: &Release, secrets: &[Secret]) -> Samples {
-    let mut tools = stage::tools(Timings::DEMO);
-    tools.updater = updater.to_owned();
-    let one_node = Options {
-        names: &["n1"],
-        ..Options::installing(Installed::Existing(old.clone()))
-    };
-    let cluster = stage::form(tools, one_node).await;
+    let cluster = one_node::form(updater, old).await;
     let address = cluster.hosts[0].ports.database.address();
     write_secrets(&address, secrets).await;
-    let (release, url) = cluster.publish_existing(new).await.unwrap();
-    let flags = [
-        "--allow-downtime",
-        "--soak=0s",
-        "--drain-grace=0s",
-        "--ready-settle=0s",
-    ];
-    let arguments = release.roll_arguments(&url, &flags);
-    let began = jiff::Timestamp::now();
-    let ((), closed_ms) = tokio::join!(
-        run_cli_ok(&cluster, "n1", &arguments),
-        time_closed(&address)
-    );
+    let samples = one_node::roll(&cluster, new).await;
     let vault = Client::new(address).get("vault/status").await.unwrap();
     assert_eq!(vault["secret_count"], secrets.len());
-    let mut samples = Samples::from([("roll".to_owned(), vec![closed_ms])]);
-    record_effects(&cluster, began, "roll", &mut samples);
     samples
 }
 
