@@ -7,10 +7,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use aegis_updates_host_database::Adapter;
 use aegis_updates_host_database::aegis::{CommandLine, OLD_SECRETS};
 use aegis_updates_host_managers::ProcessManager;
 use aegis_updates_host_os::{Install, Launch, proc, run_blocking};
 use aegis_updates_model::forecast::{ClientImpact, Forecast, POINTS_MODEL, SettingsForecast};
+use aegis_updates_node::host_machine::ManagerStatus;
 use tokio::time::timeout;
 
 use crate::helper::Job;
@@ -60,7 +62,7 @@ impl Forecaster<'_> {
         };
         let is_in_memory = self.lacks_directory(Some(&launch));
         if is_in_memory {
-            forecast.erases = self.erased_models(&launch).await;
+            forecast.erases = erased_models(adapter, &launch).await;
         }
 
         // Probing the counts, the rehearsal's sandbox and the listener is slow. All three are assumed to
@@ -148,8 +150,13 @@ impl Forecaster<'_> {
         let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
         // `next` holds the settings of the next start, and has a description if they include an edit.
         let has_edit = next.description.is_some();
-        let drift = reported_drift(manager).await;
+        let status = manager.manager_status().await;
         let mut forecast = SettingsForecast::default();
+        let obstacle = status.obstacle.as_ref();
+        let obstacle =
+            obstacle.map(|it| format!("rolls and restarts will be refused, because {it}"));
+        forecast.warnings.extend(obstacle);
+        let drift = reported_drift(status);
         forecast.is_drift = drift.is_some() || (has_edit && next.is_drift());
         if has_edit {
             forecast.edit = Some(next.to_string());
@@ -233,30 +240,60 @@ impl Forecaster<'_> {
         }
         kinds
     }
+}
 
-    /// Returns the models whose records a database without a data directory would lose.
-    ///
-    /// The result omits the models that are only ever kept in memory, such as the secrets, because a plan
-    /// exports them and imports them again. If the daemon cannot log in to the database, it cannot export
-    /// those models, so the result includes them.
-    async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
-        let adapter = &self.catalog.adapter;
-        let mut models = volatile::models(adapter, launch).await.unwrap_or_default();
-        let cannot_log_in = adapter.probe_count().await.is_err_and(|why| why.is_login());
-        if !cannot_log_in {
-            models = &models - &adapter.models_in_memory();
-        }
-        // Without a data directory, the host cannot count time-series points, so it assumes that some exist.
-        models.insert(POINTS_MODEL.to_owned());
-        models
-    }
+/// Returns the models whose records a database without a data directory would lose.
+///
+/// The result omits the models that are only ever kept in memory, such as the secrets, because a plan
+/// exports them and imports them again. If the daemon lacks the access for that, the plan asks for it.
+async fn erased_models(adapter: &Adapter, launch: &Launch) -> BTreeSet<String> {
+    let models = volatile::models(adapter, launch).await.unwrap_or_default();
+    let mut models = &models - &adapter.models_in_memory();
+    // Without a data directory, the host cannot count time-series points, so it assumes that some exist.
+    models.insert(POINTS_MODEL.to_owned());
+    models
 }
 
 /// Returns the drift that the process manager reports. If the manager cannot be queried, its status repeats
 /// that error as drift. Such drift is ignored, because the query may succeed when the plan runs.
-async fn reported_drift(manager: &dyn ProcessManager) -> Option<String> {
-    let status = manager.manager_status().await;
+fn reported_drift(status: ManagerStatus) -> Option<String> {
     status
         .drift
         .filter(|it| status.problem.as_ref() != Some(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_host_database::RejoinEvidence;
+    use aegis_updates_host_database::aegis::{Aegis, AegisSettings};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn missing_login_does_not_offer_the_loss_of_the_vault() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = AegisSettings {
+            address: listener.local_addr().unwrap().to_string(),
+            node_id: "n1".to_owned(),
+            advertised: None,
+            timeout: Duration::from_secs(10),
+            ca_file: None,
+            tls_name: None,
+            rejoin_evidence: RejoinEvidence::LocalHealth,
+        };
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.read(&mut [0; 4_096]).await;
+                let denial = b"HTTP/1.1 401 Unauthorized\r\nconnection: close\r\n\r\n";
+                let _ = stream.write_all(denial).await;
+            }
+        });
+        let adapter = Adapter::Aegis(Aegis::new(settings, None).unwrap());
+        let launch = Launch::from_pid(std::process::id()).unwrap();
+        let models = erased_models(&adapter, &launch).await;
+        assert!(models.contains("sql"), "{models:?}");
+        assert!(!models.contains("vault"), "{models:?}");
+    }
 }

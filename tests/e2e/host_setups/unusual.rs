@@ -6,6 +6,8 @@ use super::host::Host;
 const FOLLOW_ADVICE: &str = r#"follow_advice() {
         if roll 1.1.0 > said 2>&1; then exit 1; fi
         serves 1.0.0
+        aegis-updates doctor > doctor 2>&1 || true
+        for output in said doctor; do tr -s ' \n' ' ' < $output | grep "will be refused, because .*$1"; done
         eval "$(tr -s ' \n' ' ' < said | grep -o "\`[^\`]*$1[^\`]*\`" | head -n 1 | tr -d '`')"
         within 20 serves 1.0.0; sleep 3; within 30 status_has ^OK; roll 1.1.0
     }"#;

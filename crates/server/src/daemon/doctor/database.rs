@@ -81,6 +81,16 @@ pub(super) async fn check_process_manager(config: &Config, path: &Path) -> Optio
     }
 }
 
+/// Warns of a setting of the service that makes a plan refuse the node.
+pub(super) async fn check_service_settings(config: &Config, path: &Path) -> Option<String> {
+    host::configured_service(&config.database)?;
+    let manager = host::process_manager(config, path).ok()?;
+    let obstacle = manager.manager_status().await.obstacle?;
+    Some(format!(
+        "rolls and restarts will be refused, because {obstacle}"
+    ))
+}
+
 pub(super) async fn check_kill_timeout(config: &Config, path: &Path) -> Option<String> {
     let service = host::configured_service(&config.database)?;
     service

@@ -30,7 +30,7 @@ use futures_util::future::{BoxFuture, join_all};
 pub use self::admin_token::{ADMIN_TOKEN_PATH, is_admin_token_valid};
 use self::database::{
     check_kill_timeout, check_manager_supported, check_probes, check_process_manager,
-    check_programs,
+    check_programs, check_service_settings,
 };
 use self::machine::run_host_checks;
 pub use self::machine::{check_clock, is_in_daemon_sandbox};
@@ -284,6 +284,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         Adapter::Http => None,
     };
     let firewall = obstacle.map(|it| format!("plans will be refused, because {it}"));
+    let service_settings = check_service_settings(config, path).await;
     let kill_timeout = check_kill_timeout(config, path).await;
     let save_risk = pid.and_then(|pid| host::process_manager(config, path).ok()?.save_risk(pid));
     let save_risk = save_risk.map(|it| it.to_string());
@@ -297,6 +298,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         ("balancer", check_balancer(config).await),
         ("firewall", firewall.as_deref()),
         ("data directory", in_memory),
+        ("service settings", service_settings.as_deref()),
         ("kill timeout", kill_timeout.as_deref()),
         ("save at stop", save_risk.as_deref()),
         ("start at boot", boot.as_deref()),
