@@ -7,7 +7,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aegis_updates_host_release::{
     Applied, BinaryError, apply_binary, discard_prepared, find_prepared, prepare,
@@ -97,6 +97,7 @@ async fn assert_swap_preserves_owner_and_mode(fixture: &SwapFixture) {
 async fn swap_is_atomic() {
     let fixture = SwapFixture::new();
     let done = AtomicBool::new(false);
+    let reads = AtomicUsize::new(0);
     // One thread keeps reading the binary while another swaps it 100 times. Every read must return
     // one complete version.
     let read_counts = std::thread::scope(|scope| {
@@ -111,6 +112,7 @@ async fn swap_is_atomic() {
                         other.len()
                     ),
                 }
+                reads.fetch_add(1, Ordering::SeqCst);
             }
             (old, new)
         });
@@ -126,6 +128,11 @@ async fn swap_is_atomic() {
                         .unwrap();
                     apply_binary(&prepared_binary).await.unwrap();
                 });
+                // Wait until the reader has seen each version. Its current read may predate the swap.
+                let enough = reads.load(Ordering::SeqCst) + 2;
+                while round < 2 && reads.load(Ordering::SeqCst) < enough && !reader.is_finished() {
+                    std::thread::yield_now();
+                }
             }
         });
         done.store(true, Ordering::Relaxed);

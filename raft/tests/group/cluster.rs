@@ -11,8 +11,10 @@ use aegis_updates_raft::application::{EntryKind, Payload};
 use aegis_updates_raft::member::{
     MembershipError, RaftSnapshotPolicy, TransferError, Unavailable, WriteError,
 };
+use aegis_updates_raft::network::MessageKind;
 use aegis_updates_raft::view::Role;
 
+use crate::network::FaultInjector;
 use crate::support;
 use crate::support::{
     LONG_TIMEOUT, TestCluster, add_learner, assert_converged, assert_returns_by, eventually, put,
@@ -286,14 +288,19 @@ async fn restart_restores_the_applied_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_one_at_a_time() {
     let mut cluster = TestCluster::with_long_leases();
+    let faults = FaultInjector::install(&mut cluster);
     let hosts = cluster.form(3).await;
     let leader = &hosts[0].member;
     let follower_result = hosts[1].member.demote(3, LONG_TIMEOUT).await;
     assert_eq!(follower_result, Err(MembershipError::NotLeader));
-    let (first, second) = tokio::join!(
-        leader.demote(3, LONG_TIMEOUT),
-        leader.demote(2, LONG_TIMEOUT)
-    );
+    // The first change begins in its first poll, and cannot commit until the second has returned.
+    faults.allow(|_, _, kind| kind != MessageKind::Append);
+    let second = async {
+        let result = leader.demote(2, LONG_TIMEOUT).await;
+        faults.set(None);
+        result
+    };
+    let (first, second) = tokio::join!(biased; leader.demote(3, LONG_TIMEOUT), second);
     assert_eq!((first, second), (Ok(()), Err(MembershipError::InProgress)));
     let view = leader.view();
     assert_eq!((view.voters, view.learners), ([1, 2].into(), [3].into()));

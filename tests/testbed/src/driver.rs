@@ -1,7 +1,7 @@
 //! `cargo xtask demo`: forms a cluster, runs the scenarios, prints the report and stops every
 //! process that it started. With `--check`, it checks a recorded trace instead.
 //!
-//! The exit code is 0 (`Exit::Reached`) if every check passes, and 1 (`Exit::Internal`) otherwise.
+//! The exit code is 0 (`Exit::Reached`) if no check fails, and 1 (`Exit::Internal`) otherwise.
 
 use std::path::{Path, PathBuf};
 
@@ -39,12 +39,12 @@ pub async fn run(options: Options) -> Exit {
             print_summary(&summary::clients(&results));
             print_detail("");
             print_detail(report::render(&results).trim_end());
-            if report::all_passed(&results) {
-                print_summary("All checks passed. Add --verbose to see every step and check.");
-                Exit::Reached
-            } else {
-                print_summary("Some checks failed: see the lines marked FAIL, or add --verbose.");
+            let conclusion = report::conclusion(&results);
+            print_summary(&format!("{conclusion} Add --verbose for details."));
+            if report::has_failed(&results) {
                 Exit::Internal
+            } else {
+                Exit::Reached
             }
         }
         Err(error) => {

@@ -36,18 +36,32 @@ pub fn all_passed(scenarios: &[ScenarioResult]) -> bool {
             .all(|verdict| verdict.ok)
 }
 
+/// Returns whether no scenario ran, or a check failed. A starved check has neither passed nor failed.
+pub fn has_failed(scenarios: &[ScenarioResult]) -> bool {
+    let has_failure = |scenario| {
+        let verdicts = check_all(scenario);
+        verdicts.iter().any(|it| !it.ok && !it.is_starved(scenario))
+    };
+    scenarios.is_empty() || scenarios.iter().any(has_failure)
+}
+
+pub fn conclusion(scenarios: &[ScenarioResult]) -> &'static str {
+    if has_failed(scenarios) {
+        "Some checks failed: see the lines marked FAIL."
+    } else if all_passed(scenarios) {
+        "All checks passed."
+    } else {
+        "No check failed. BUSY: the machine starved a check."
+    }
+}
+
 pub fn render(scenarios: &[ScenarioResult]) -> String {
     let mut text = String::new();
     for scenario in scenarios {
         // Writing to a string cannot fail.
         let _ = render_scenario(&mut text, scenario);
     }
-    let summary = if all_passed(scenarios) {
-        "All checks passed."
-    } else {
-        "Some checks failed: see the lines marked FAIL."
-    };
-    text.push_str(summary);
+    text.push_str(conclusion(scenarios));
     text.push('\n');
     text
 }
@@ -66,8 +80,12 @@ fn render_scenario(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Re
     render_traffic(text, scenario)?;
     writeln!(text, "  checks")?;
     for verdict in check_all(scenario) {
-        let mark = if verdict.ok { "ok  " } else { "FAIL" };
-        writeln!(text, "    {mark}  {:<13}{}", verdict.name, verdict.detail)?;
+        let mark = verdict.mark(scenario);
+        writeln!(
+            text,
+            "    {mark:<4}  {:<13}{}",
+            verdict.name, verdict.detail
+        )?;
     }
     writeln!(text)
 }

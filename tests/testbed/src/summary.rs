@@ -19,7 +19,7 @@ pub fn progress(facts: &[StepFact], sent: usize, failed: usize) -> String {
     format!("  {} {sent} requests, {failed} failed", columns.join(" "))
 }
 
-/// Returns what happened to the nodes and the plan, followed by every failed check.
+/// Returns what happened to the nodes and the plan, followed by every check that did not pass.
 pub fn render(scenario: &ScenarioResult) -> String {
     let verdicts = check_all(scenario);
     let versions = verdicts.iter().find(|verdict| verdict.name == "versions");
@@ -38,8 +38,9 @@ pub fn render(scenario: &ScenarioResult) -> String {
     let passed = scenario.extra_checks.iter().filter(|verdict| verdict.ok);
     lines.extend(passed.map(|verdict| format!("  {:<8} {}", verdict.name, verdict.detail)));
     let failures = verdicts.iter().filter(|verdict| !verdict.ok);
-    lines
-        .extend(failures.map(|verdict| format!("  FAIL     {}: {}", verdict.name, verdict.detail)));
+    lines.extend(
+        failures.map(|it| format!("  {:<8} {}: {}", it.mark(scenario), it.name, it.detail)),
+    );
     lines.join("\n")
 }
 

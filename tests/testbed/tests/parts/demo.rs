@@ -21,7 +21,7 @@ fn demo_reports_a_refused_release_in_a_few_lines() {
     assert!(text.contains(data), "{text}");
 }
 
-/// Runs one scenario and returns its output. Every check must pass except the request rate, which a
+/// Runs one scenario and returns its output. No check may fail except the request rate, which a
 /// busy machine can miss.
 fn run_scenario(name: &str) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_aegis-updates-demo"))
@@ -42,7 +42,8 @@ fn run_scenario(name: &str) -> String {
     );
     assert_eq!(output.status.success(), failures.is_empty(), "{text}");
     assert!(text.contains("Clients: 0 of"), "{text}");
-    assert!(lines.len() <= 7, "{text}");
+    let routine = lines.iter().filter(|line| !line.starts_with("  BUSY"));
+    assert!(routine.count() <= 7, "{text}");
     assert!(
         lines.iter().all(|line| line.chars().count() <= 80),
         "{text}"

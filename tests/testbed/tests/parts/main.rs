@@ -8,3 +8,4 @@ mod balancer;
 mod demo;
 mod observer;
 mod roll;
+mod starvation;

@@ -6,7 +6,7 @@ use crate::releases::short_digest;
 use crate::scenario_result::{ExpectedDatabase, ScenarioResult};
 
 /// A longer gap between process scans could hide a short-lived process.
-const SCAN_GAP_MS_MAX: u64 = 1_000;
+pub(super) const SCAN_GAP_MS_MAX: u64 = 1_000;
 
 /// Checks that no more databases were unhealthy at once than the plan allows.
 pub(super) fn availability(scenario: &ScenarioResult) -> Verdict {

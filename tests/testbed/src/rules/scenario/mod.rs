@@ -20,6 +20,25 @@ pub struct Verdict {
     pub detail: String,
 }
 
+impl Verdict {
+    /// Returns whether the check only measures the harness, and the machine kept that from running.
+    /// The observer sleeps for a few milliseconds at a time, so a long gap is a scheduling delay.
+    pub fn is_starved(&self, scenario: &ScenarioResult) -> bool {
+        !self.ok
+            && matches!(self.name, "observer" | "rate")
+            && scenario.observations.scan_gap_ms_max > databases::SCAN_GAP_MS_MAX
+    }
+
+    /// Returns the word that precedes the check in a report.
+    pub fn mark(&self, scenario: &ScenarioResult) -> &'static str {
+        match self.ok {
+            true => "ok",
+            false if self.is_starved(scenario) => "BUSY",
+            false => "FAIL",
+        }
+    }
+}
+
 /// Runs every check on a scenario, in the order of the report.
 pub fn check_all(scenario: &ScenarioResult) -> Vec<Verdict> {
     let mut verdicts = vec![

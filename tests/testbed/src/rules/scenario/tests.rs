@@ -8,7 +8,7 @@ use crate::node_updates::StepFact;
 use crate::observations::{Health, HealthChange, Observations, Process};
 use crate::process::ProcessInstance;
 use crate::read_back::ReadBack;
-use crate::report::{all_passed, render};
+use crate::report::{all_passed, has_failed, render};
 use crate::scenario_result::{
     Expected, ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder,
 };
@@ -306,9 +306,7 @@ fn each_defect_fails_its_check() {
                 .processes
                 .push(process("n2", 77, 200, Some(11_000), "cccc"))
         }),
-        ("observer", &|result| {
-            result.observations.scan_gap_ms_max = 5_000
-        }),
+        ("observer", &|result| result.observations.scans = 0),
     ];
     for (check_name, defect) in cases {
         let mut result = with_defect(defect);
@@ -336,6 +334,20 @@ fn each_defect_fails_its_check() {
         assert!(summary::render(&result).contains(&format!("FAIL     {check_name}:")));
         assert!(render(&[result]).contains(&format!("FAIL  {check_name}")));
     }
+}
+
+#[test]
+fn starved_observer_neither_passes_nor_fails_and_hides_no_failure() {
+    let mut results = [with_defect(|result| {
+        result.observations.scan_gap_ms_max = 5_000;
+        result.expected.rate_min_per_s = 10_000.0;
+    })];
+    assert!(!all_passed(&results) && !has_failed(&results));
+    for text in [summary::render(&results[0]), render(&results)] {
+        assert!(text.contains("BUSY") && !text.contains("FAIL"), "{text}");
+    }
+    results[0].read_back.lost.push("k on n1 is None".to_owned());
+    assert!(has_failed(&results));
 }
 
 #[test]
