@@ -130,16 +130,16 @@ async fn undrain_reports_success_only_for_a_node_in_rotation() {
         stage::signal(pid, Signal::CONT);
     };
     let (undrain, ()) = tokio::join!(run_cli(&cluster, "n1", &["node", "undrain", "n2"]), thaw);
-    assert_output(&undrain, 0, &["n2 back in rotation"]);
+    assert_output(&undrain, 0, &["n2 back in service"]);
     assert!(is_ready(&cluster, "n2").await);
 
     drain_and_freeze().await;
     let undrain = ["node", "undrain", "n2", "--timeout", "5s"];
     let undrain = run_cli(&cluster, "n1", &undrain).await;
-    assert_output(&undrain, 0, &["n2 is out of rotation"]);
+    assert_output(&undrain, 0, &["n2 is not back in service"]);
     let watch = ["watch", "p-2", "--output", "json", "--timeout", "3s"];
     let watch = run_cli(&cluster, "n1", &watch).await;
-    assert_output(&watch, 0, &["n2 is out of rotation"]);
+    assert_output(&watch, 0, &["n2 is not back in service"]);
 }
 
 /// Waits until `can-stop` fails for the node, then starts `can-stop --wait` and returns it once it

@@ -119,7 +119,7 @@ async fn each_event_is_delivered_once_across_leader_changes() {
         "the roll to 1.1.0 (p-1) completed"
     );
     let cost = accepted.message["cost"].as_str().unwrap();
-    assert!(cost.starts_with("out of rotation: up to 1 of 3"), "{cost}");
+    assert!(cost.starts_with("out of service: up to 1 of 3"), "{cost}");
 
     // Every delivery is signed, none followed the redirect, and each event was accepted once.
     let deliveries = deliveries();

@@ -60,6 +60,8 @@ pub struct Preview {
     pub min_available: usize,
     /// The estimated duration of the whole plan.
     pub takes_ms: u64,
+    /// The part of `takes_ms` in which nodes soak.
+    pub soak_ms: u64,
     /// Warnings for the operator to read before starting the plan.
     pub cautions: Vec<String>,
     /// The path of the binary inside the release's archive.

@@ -243,6 +243,8 @@ pub struct Preview {
     pub min_available: usize,
     /// The estimated duration of the plan.
     pub takes_ms: u64,
+    /// The part of `takes_ms` in which nodes soak.
+    pub soak_ms: u64,
     /// Warnings about individual nodes to review before executing the plan.
     pub cautions: Vec<String>,
     /// The release's digest. To create exactly the previewed plan, send it with `archive_sha256`.
@@ -318,6 +320,7 @@ impl Preview {
             handoff_to: preview.handoff_to,
             min_available: preview.min_available,
             takes_ms: preview.takes_ms,
+            soak_ms: preview.soak_ms,
             cautions: preview.cautions,
             version: release.map(|release| release.version.to_string()),
             binary_url: release.map(|release| redact_url(&release.url)),

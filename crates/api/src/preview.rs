@@ -28,6 +28,7 @@ use aegis_updates_model::forecast::{DELEGATION, Forecast};
 use aegis_updates_model::plans::balancer_waits::{BalancerWait, optional_under};
 use aegis_updates_model::plans::deadlines::InFlight;
 use aegis_updates_model::plans::estimate::{self, Pace};
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::origins;
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::{Order, Strategy};
@@ -42,6 +43,21 @@ pub fn missing_forecast_warning(waves: &[Vec<PreviewNode>]) -> Option<String> {
         let names = format_names(&names);
         format!("on {names}: the forecast did not arrive in time, so warnings may be missing")
     })
+}
+
+/// Returns one warning with everything that a restart forgets on any of the nodes.
+pub fn forgotten_warning(waves: &[Vec<PreviewNode>]) -> Option<String> {
+    let (mut names, mut kinds) = (Vec::new(), Vec::new());
+    for node in waves.iter().flatten() {
+        names.extend((!node.forecast.forgets.is_empty()).then_some(node.node.as_str()));
+        for kind in &node.forecast.forgets {
+            if !kinds.contains(kind) {
+                kinds.push(kind.clone());
+            }
+        }
+    }
+    let text = NodeFinding::forgets(kinds).text;
+    (!names.is_empty()).then(|| format!("on {}: {text}", format_names(&names)))
 }
 
 /// Computes the parts of a preview that follow from the state and the health samples. The caller
@@ -95,6 +111,9 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     }));
     // `deduct_skipped_waits` accounts for these, once the hosts have been asked.
     let skipped = BTreeSet::new();
+    let batches = paces
+        .len()
+        .div_ceil(strategy.max_unavailable.max(1) as usize);
     Preview {
         handoff_to: target
             .and_then(|member| state.node_of_member(member))
@@ -109,6 +128,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
             &skipped,
         )
         .0,
+        soak_ms: strategy.deadlines.soak.0.saturating_mul(batches as u64),
         waves,
         blocked,
         refused: attempt.refused,

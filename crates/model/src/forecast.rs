@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 use crate::base::duration::format_duration;
 use crate::data::OTHER_FILES;
 use crate::data::fence::LAST_RETRY;
-use crate::data::reasons::Finding;
 use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
 /// The warning for `Forecast::strands_writes` (R20).
@@ -186,15 +185,12 @@ impl Forecast {
             .chain(self.misses_writes.then_some(REPLICATED_WRITES))
     }
 
-    /// Returns the warnings that apply to every kind of plan that restarts the node.
+    /// Returns the warnings that apply to every kind of plan that restarts the node. A preview lists
+    /// `forgets` separately, for all nodes together.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.erasure_warning());
         warnings.extend(self.save_risk.map(|it| it.to_string()));
         warnings.extend(self.long_restart_warning());
-        if !self.forgets.is_empty() {
-            // The CLI omits the rehearsal's finding if it has the same text.
-            warnings.push(Finding::Forgotten(self.forgets.clone()).to_string());
-        }
         if !self.outside_peers.is_empty() {
             warnings.push(format!(
                 "--peers lists {}, which is not the address of any node. A plan neither restarts nor checks a peer \

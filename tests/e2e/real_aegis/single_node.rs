@@ -84,6 +84,11 @@ async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expec
     let progress = String::from_utf8_lossy(&rolled.stderr);
     let (preview, _) = progress.split_once("takes about").unwrap();
     assert!(preview.contains("a restart forgets: streams"), "{preview}");
+    assert_eq!(
+        progress.matches("a restart forgets").count(),
+        1,
+        "{progress}"
+    );
     expected.assert_kept(node, "after the roll").await;
     assert_output(
         &node.run_plan("rollback").await,

@@ -4,7 +4,6 @@
 use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, Preview};
-use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::plans::spec::Kind;
@@ -17,7 +16,7 @@ use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::StrategyArgs;
 use crate::output::wrap::with_warnings;
 use crate::plan_flow::forecast::describe_clients;
-use crate::plan_flow::prompt::{blockers, describe_pace};
+use crate::plan_flow::prompt::{blockers, describe_duration, describe_pace};
 use crate::plan_flow::run::run_plan;
 use crate::session::{CommandResult, Session};
 
@@ -79,7 +78,7 @@ pub(crate) fn describe_preview(preview: &Preview) -> Result<String, Failure> {
     let (names, pace, duration) = (
         format_names(&names),
         describe_pace(preview),
-        format_duration(preview.takes_ms),
+        describe_duration(preview),
     );
     let description =
         format!("Restart on the same release, {pace}: {names}; takes about {duration}");

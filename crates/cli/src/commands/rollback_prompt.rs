@@ -7,7 +7,7 @@ use aegis_updates_api::consent::MissingConsent;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
-use aegis_updates_api::preview::missing_forecast_warning;
+use aegis_updates_api::preview::{forgotten_warning, missing_forecast_warning};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::text::format_names;
@@ -143,10 +143,13 @@ impl Prompt<'_> {
                 groups.entry(warning).or_default().push(node.node.as_str());
             }
         }
+        if let Some(warning) = forgotten_warning(&preview.waves) {
+            note!("warning: {warning}");
+        }
         for (warning, nodes) in &groups {
             note!("warning: on {}: {warning}", format_names(nodes));
         }
-        findings::PREVIEWED.get_or_init(|| groups.into_keys().collect());
+        findings::record_previewed(preview, groups.into_keys().collect());
         // The rest describes nodes that restart one at a time.
         if self.update.is_none_or(|it| it.strategy.hard_fork) {
             return;

@@ -1,11 +1,11 @@
 //! Shows the findings of a plan's rehearsal as soon as it ends, and only once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use aegis_updates_api::outcome::PlanOutcome;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
-use aegis_updates_api::plans::PlanResponse;
+use aegis_updates_api::plans::{PlanResponse, Preview};
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
@@ -22,7 +22,27 @@ use crate::session::Session;
 static SHOWN: Mutex<BTreeMap<PlanId, Vec<PlanNode>>> = Mutex::new(BTreeMap::new());
 
 /// The warnings that this command printed with its preview.
-pub(crate) static PREVIEWED: OnceLock<Vec<String>> = OnceLock::new();
+static PREVIEWED: OnceLock<Vec<String>> = OnceLock::new();
+
+/// The kinds of data that a restart forgets, and that this command has listed on stderr.
+static MENTIONED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Records that the `warnings` of a preview were printed, so that no finding repeats them.
+pub(crate) fn record_previewed(preview: &Preview, warnings: Vec<String>) {
+    PREVIEWED.get_or_init(|| warnings);
+    let nodes = preview.waves.iter().flatten();
+    let mut mentioned = MENTIONED.lock().unwrap_or_else(PoisonError::into_inner);
+    mentioned.extend(nodes.flat_map(|it| it.forecast.forgets.clone()));
+}
+
+/// Returns the kinds of forgotten data that the final report can omit, as `was_shown` does for the rest.
+pub(super) fn mentioned() -> BTreeSet<String> {
+    let mentioned = MENTIONED.lock().unwrap_or_else(PoisonError::into_inner);
+    match term::is_one_stream() {
+        true => mentioned.clone(),
+        false => BTreeSet::new(),
+    }
+}
 
 /// Returns the findings to print, once, when every node has been rehearsed.
 pub(super) fn take(plan: &Plan) -> Option<String> {
@@ -42,7 +62,9 @@ pub(super) fn take(plan: &Plan) -> Option<String> {
             .get()
             .is_some_and(|it| it.iter().any(|it| it.ends_with(&finding.text)))
     };
-    let lines = totals::notable(plan, is_previewed);
+    let mut mentioned = MENTIONED.lock().unwrap_or_else(PoisonError::into_inner);
+    let lines = totals::notable(plan, &mentioned, is_previewed);
+    mentioned.extend(totals::forgotten(plan));
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 

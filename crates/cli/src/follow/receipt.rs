@@ -38,7 +38,7 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             None if summary.is_none_or(|it| is_in_later_plan(plan, it)) => {
                 format!("The drain ended{took}.")
             }
-            None => format!("Done{took}: {} back in rotation.", format_nodes(plan)),
+            None => format!("Done{took}: {} back in service.", format_nodes(plan)),
         },
         PlanStatus::Completed => {
             let version = join_versions(plan.nodes.iter().flat_map(|node| &node.target));
@@ -61,9 +61,11 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     }
     // A drain's findings describe a reboot, and are stale once the drain has ended.
     if plan.kind != Kind::Drain {
-        lines.extend(totals::notable(plan, |node, note| {
-            findings::was_shown(id, node, note)
-        }));
+        lines.extend(totals::notable(
+            plan,
+            &findings::mentioned(),
+            |node, note| findings::was_shown(id, node, note),
+        ));
     }
     let cost = &plan.cost;
     // A rollback recovers no lost data, so it must not appear to be the remedy.
@@ -127,7 +129,7 @@ pub(super) fn still_out(plan: &Plan, summary: Option<&Summary>) -> Option<String
     let node = &state.node;
     Some(match state.in_balancer {
         Some(_) => format!(
-            "At present, {node} is out of rotation. It returns once its database is healthy and its \
+            "At present, {node} is not back in service. It returns once its database is healthy and its \
              data has been checked"
         ),
         None => format!("At present, the daemon on {node} is unreachable"),
@@ -222,7 +224,7 @@ fn drained_report(plan: &Plan) -> Vec<String> {
     let mut lines = wrapped(&headline, WIDTH, "");
     lines.extend(notes(plan));
     lines.extend([
-        format!("It returns to rotation automatically in {remaining}. To return it sooner, run:"),
+        format!("It returns to service automatically in {remaining}. To return it sooner, run:"),
         format!("    aegis-updates node undrain {names}"),
     ]);
     lines

@@ -14,7 +14,7 @@ fn kinds(node: &PlanNode) -> impl Iterator<Item = FindingKind> {
 }
 
 /// Returns what a restart forgets on any node.
-fn forgotten(plan: &Plan) -> BTreeSet<String> {
+pub(super) fn forgotten(plan: &Plan) -> BTreeSet<String> {
     let data = |kind| match kind {
         FindingKind::Forgets { data } => data,
         _ => Vec::new(),
@@ -33,22 +33,37 @@ fn copy_locations(plan: &Plan) -> Option<String> {
     (!locations.is_empty()).then(|| format!("in {}", format_names(&locations)))
 }
 
-/// Formats the findings that are not routine, except those that `is_shown`. A rehearsal has nothing
-/// else to report, so it gets all of them.
+/// Lists the kinds of data in `forgotten` that were not `mentioned` before.
+fn describe_forgotten(forgotten: &BTreeSet<String>, mentioned: &BTreeSet<String>) -> String {
+    let rest = Vec::from_iter(forgotten.difference(mentioned).cloned());
+    if mentioned.is_empty() {
+        NodeFinding::forgets(rest).text
+    } else {
+        format!("a restart also forgets: {}", rest.join(", "))
+    }
+}
+
+/// Formats the findings that are not routine, except those that `is_shown`, and those that list only
+/// `mentioned` kinds of forgotten data. A rehearsal has nothing else to report, so it also gets the
+/// routine ones.
 pub(super) fn notable(
     plan: &Plan,
+    mentioned: &BTreeSet<String>,
     is_shown: impl Fn(&PlanNode, &NodeFinding) -> bool,
 ) -> Vec<String> {
     let is_brief = !plan.data_policy.as_ref().is_some_and(|it| it.rehearse_only);
-    let forgets = NodeFinding::forgets(Vec::from_iter(forgotten(plan)));
+    let forgets = describe_forgotten(&forgotten(plan), mentioned);
     let text_of = |finding: NodeFinding| match finding.kind {
-        FindingKind::Forgets { .. } => forgets.text.clone(),
+        FindingKind::Forgets { .. } => forgets.clone(),
         _ => finding.text,
     };
     let mut rest = plan.clone();
     for node in &mut rest.nodes {
         let mut findings = node.findings.clone();
-        findings.retain(|it| !(is_shown(node, it) || is_brief && it.kind.is_routine()));
+        findings.retain(|it| match &it.kind {
+            FindingKind::Forgets { data } => data.iter().any(|it| !mentioned.contains(it)),
+            kind => !(is_shown(node, it) || is_brief && kind.is_routine()),
+        });
         node.data_notes = findings.into_iter().map(text_of).collect();
     }
     notes(&rest)
@@ -117,8 +132,8 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
     let crashes = Vec::from_iter(
         crashed.map(|it| Some(format!("{} crashed {}", it.node, format_times(it.crashes)))),
     );
-    let rotation = [Some(format!(
-        "at most {most} out at a time, for up to {longest}"
+    let nodes = [Some(format!(
+        "at most {most} out of service at a time, for up to {longest}"
     ))];
     let row = |(label, parts): (&str, &[Option<String>])| {
         let parts = Vec::from_iter(parts.iter().flatten().cloned());
@@ -129,9 +144,23 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
         ("Data", &data),
         ("Copies", &copies),
         ("Clients", &clients),
-        ("Rotation", &rotation),
+        ("Nodes", &nodes),
     ]
     .into_iter()
     .filter_map(row)
     .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgotten_data_is_listed_only_once() {
+        let all = BTreeSet::from(["logins", "streams"].map(str::to_owned));
+        let first = describe_forgotten(&all, &BTreeSet::new());
+        assert_eq!(first, "a restart forgets: logins, streams");
+        let later = describe_forgotten(&all, &BTreeSet::from(["streams".to_owned()]));
+        assert_eq!(later, "a restart also forgets: logins");
+    }
 }

@@ -42,7 +42,7 @@ pub(crate) fn previewed(preview: &Preview, to: &str) -> Result<String, Failure> 
             "nothing to do: all selected nodes already run {to}"
         ));
     }
-    let duration = format_duration(preview.takes_ms);
+    let duration = describe_duration(preview);
     let to = preview.version.as_deref().unwrap_or(to);
     let release = describe_release(preview)
         .map(|text| text + "\n")
@@ -103,6 +103,15 @@ fn description(preview: &Preview, to: &str) -> String {
     let nodes = format_names(&names);
     let pace = describe_pace(preview);
     format!("{from}{to}{size}, {pace}: {nodes}{up_to_date}")
+}
+
+/// Formats the estimated duration, and how much of it is the soak.
+pub(crate) fn describe_duration(preview: &Preview) -> String {
+    let total = format_duration(preview.takes_ms);
+    match preview.soak_ms {
+        ..1_000 => total,
+        soak_ms => format!("{total} ({} of soak)", format_duration(soak_ms)),
+    }
 }
 
 /// Describes how many nodes are updated at a time.

@@ -86,7 +86,7 @@ pub(crate) async fn run_plan(
         return Ok(refusal.report());
     }
     note!("{description}");
-    findings::PREVIEWED.get_or_init(|| preview.cautions.clone());
+    findings::record_previewed(&preview, preview.cautions.clone());
     if is_up_to_date(&preview) {
         if let (Some(by), Some(true)) = (&preview.selected_by, preview.release_reused) {
             note!(

@@ -243,10 +243,10 @@ pub fn removed_host_running(address: &str) -> Wait {
 pub(crate) fn drained(node: &NodeName, left_ms: u64) -> Wait {
     let detail = format!("{node} is drained, and its host is ready for maintenance");
     Wait::transient("drained", node, detail)
-        .then("the node returns to rotation automatically")
+        .then("the node returns to service automatically")
         .within(left_ms)
         .help(
-            "to return it to rotation now",
+            "to return it to service now",
             format!("aegis-updates node undrain {node}"),
         )
 }
@@ -255,7 +255,7 @@ pub(crate) fn drained(node: &NodeName, left_ms: u64) -> Wait {
 pub(crate) fn drained_and_unreachable(node: &NodeName, left_ms: u64) -> Wait {
     Wait {
         detail: format!("{node} is drained, and its daemon is unreachable"),
-        ..drained(node, left_ms).then("the node returns to rotation if its host is back")
+        ..drained(node, left_ms).then("the node returns to service if its host is back")
     }
 }
 
@@ -308,7 +308,7 @@ pub(crate) fn gates<'a>(
 }
 
 pub(crate) fn slot_holder_unreachable(node: &NodeName) -> Wait {
-    let detail = format!("{node} became unreachable while a plan had it out of rotation");
+    let detail = format!("{node} became unreachable after a plan had drained it");
     Wait::transient("slot_held_by_silent", node, detail)
         .then("the plan continues when that daemon is reachable again")
         .help_unreachable_host(node)
@@ -499,9 +499,9 @@ pub(crate) fn host_trouble(node: &NodeName, problem: &str) -> Wait {
 
 #[cfg_attr(feature = "testing", visibility::make(pub))]
 pub(crate) fn out_of_rotation(node: &NodeName) -> Wait {
-    let detail = format!("{node} is healthy but out of rotation");
+    let detail = format!("{node} is healthy but has not returned to service yet");
     Wait::transient("out_of_balancer", node, detail)
-        .then("its daemon returns it to rotation automatically")
+        .then("its daemon returns it to service automatically")
 }
 
 /// `versions` describes which nodes run which version. `differs_by_scope` is set if each scope runs

@@ -224,7 +224,7 @@ fn others_in_rotation(
         .find(is_returning)
     {
         Some(other) if !plan.strategy.allow_downtime && !node.database.drained => {
-            let detail = format!("{} is still returning to rotation", other.name);
+            let detail = format!("{} is still returning to service", other.name);
             Err(BlockedGate::new(Gate::Outsiders, detail))
         }
         _ => Ok(()),

@@ -67,7 +67,7 @@ impl Step {
             Self::Swapping => "preparing to restart",
             Self::Restarting => "restarting",
             Self::Verifying => "being verified",
-            Self::Rejoining => "returning to rotation",
+            Self::Rejoining => "returning to service",
             Self::Soaking => "soaking",
         }
     }

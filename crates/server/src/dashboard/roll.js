@@ -11,7 +11,7 @@ import { uploadRelease } from "./upload.js";
  * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string,
  *   forecast?: {clients: ?string}}} PreviewNode
  * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
- *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, cautions: string[], blocked: {detail: string}[],
+ *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, soak_ms: number, cautions: string[], blocked: {detail: string}[],
  *   missing_consent: import("./consent.js").MissingConsent[],
  *   refused: ?{error: string, remedy: string}, ready: boolean, basis: ?string}} Preview
  */
@@ -96,7 +96,7 @@ function showPreview(request, preview) {
       ["Path in archive", preview.binary_path],
       ["Order", order.length ? element("ol", {}, ...order) : null],
       ...(canStart ? strategyEntries(request.strategy, preview.waves.flat().filter((node) => !node.already_there).length) : []),
-      ["Duration", canStart ? `About ${formatDuration(preview.takes_ms)}` : null],
+      ["Duration", canStart ? `About ${formatDuration(preview.takes_ms)}${preview.soak_ms >= 1000 ? ` (${formatDuration(preview.soak_ms)} of soak)` : ""}` : null],
     ]));
   startable = canStart ? { request, preview } : null;
   $("roll-start").hidden = !canStart;

@@ -54,6 +54,6 @@ export function summaryEntries({ nodes, ended_at: endedAt, cost }, few, formatDu
     ["Data", data.filter(Boolean).join("; ")],
     ["Copies", copies.filter(Boolean).join("; ")],
     ["Clients", clients.filter(Boolean).join("; ")],
-    ["Rotation", `at most ${cost.away_most} out at a time, for up to ${formatDuration(cost.away_longest_ms)}`],
+    ["Nodes", `at most ${cost.away_most} out of service at a time, for up to ${formatDuration(cost.away_longest_ms)}`],
   ];
 }

@@ -1,7 +1,7 @@
 //! Tests of the messages for outcomes that the golden screens do not show.
 
 use aegis_updates_api::plan::NodeStatus;
-use aegis_updates_api::preview::deduct_skipped_waits;
+use aegis_updates_api::preview::{deduct_skipped_waits, forgotten_warning};
 use aegis_updates_cluster::advice::attention::pending_plan_wait;
 use aegis_updates_cluster::advice::wait_reasons::{
     UNIT_NOT_RELOADED, Wait, database_down, drained,
@@ -291,6 +291,30 @@ fn uncounted_loss_of_the_vault_names_secrets() {
 }
 
 #[test]
+fn preview_has_one_warning_for_what_its_nodes_forget() {
+    let world = rolled_back();
+    let spec = Spec {
+        release: None,
+        drain_ms: None,
+        nodes: None,
+        strategy: Strategy::default(),
+        data: Default::default(),
+        kept_waits: Default::default(),
+    };
+    let view = world.view(world.log.leader.unwrap());
+    let mut waves = predict(&world.oracle.state, &view, &spec).waves;
+    assert_eq!(forgotten_warning(&waves), None);
+    waves[0][0].forecast.forgets = vec!["streams".to_owned()];
+    waves[1][0].forecast.forgets = vec!["streams".to_owned(), "logins".to_owned()];
+    let warning = forgotten_warning(&waves).unwrap();
+    assert!(
+        warning.ends_with(": a restart forgets: streams, logins"),
+        "{warning}"
+    );
+    assert!(!warning.contains(waves[2][0].node.as_str()), "{warning}");
+}
+
+#[test]
 fn estimate_omits_only_the_waits_that_hosts_skip() {
     let world = rolled_back();
     let (state, view) = (&world.oracle.state, world.view(world.log.leader.unwrap()));
@@ -316,6 +340,7 @@ fn estimate_omits_only_the_waits_that_hosts_skip() {
         let full_ms = preview.takes_ms;
         deduct_skipped_waits(&mut preview, &spec);
         assert_eq!(full_ms - preview.takes_ms, saved_ms);
+        assert_eq!(preview.soak_ms, 3 * deadlines.soak.0);
     }
 }
 

@@ -361,6 +361,7 @@ impl PlanningService for InMemoryService {
             handoff_to: None,
             min_available: 0,
             takes_ms: 0,
+            soak_ms: 0,
             cautions: Vec::new(),
             blocked: Vec::new(),
             refused: None,

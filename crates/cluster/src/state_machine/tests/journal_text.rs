@@ -56,7 +56,7 @@ fn each_update_stage_has_one_sentence() {
         "n2 is draining",
         "n2 is restarting",
         "n2 is being verified",
-        "n2 is returning to rotation",
+        "n2 is returning to service",
         "n2 is soaking",
         "n2 is running 1.1.0",
     ];

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
-use aegis_updates_api::preview::deduct_skipped_waits;
+use aegis_updates_api::preview::{deduct_skipped_waits, forgotten_warning};
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
@@ -194,6 +194,7 @@ impl MemberService {
         });
         let cautions = group_cautions(join_all(requests).await.into_iter().flatten());
         deduct_skipped_waits(preview, spec);
+        preview.cautions.extend(forgotten_warning(&preview.waves));
         preview.cautions.extend(cautions);
     }
 }

@@ -164,7 +164,7 @@ fn describe_impact(state: &State, plan: &Plan) -> Option<String> {
     );
     let node_count = state.nodes.len();
     (peak_nodes > 0).then(|| {
-        format!("out of rotation: up to {peak_nodes} of {node_count} nodes at a time, for at most {longest}")
+        format!("out of service: up to {peak_nodes} of {node_count} nodes at a time, for at most {longest}")
     })
 }
 
