@@ -20,6 +20,7 @@ pub(crate) mod state;
 pub(crate) mod transport;
 
 pub(crate) mod call;
+mod digest_cache;
 pub(crate) mod error;
 pub(crate) mod error_kind;
 mod field_length;

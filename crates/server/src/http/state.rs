@@ -10,6 +10,7 @@ use aegis_updates_model::access::principal::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::digest_cache::DigestCache;
 use super::error::Problem;
 use super::error_kind::Kind;
 use super::middleware::allowed_hosts::AllowedHosts;
@@ -48,6 +49,7 @@ pub struct ApiState {
     /// One permit per running simulation.
     pub simulations: Arc<Semaphore>,
     pub(super) response_cache: ResponseCache,
+    pub(super) digest_cache: DigestCache,
     pub(super) allowed_hosts: AllowedHosts,
     pub(super) sessions: Sessions,
     pub(super) confirmation: Confirmation,
@@ -77,6 +79,7 @@ impl ApiState {
             watchers_by_principal: Mutex::default(),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_MAX)),
             response_cache: ResponseCache::default(),
+            digest_cache: DigestCache::default(),
             allowed_hosts,
             sessions: Sessions::default(),
             confirmation: Confirmation::default(),

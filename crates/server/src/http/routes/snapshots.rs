@@ -8,7 +8,7 @@ use aegis_updates_api::snapshots::{ProposeSnapshot, Snapshot, Snapshots, StateSn
 use aegis_updates_cluster::state_machine::commands::AbortSnapshot;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::Reply;
-use aegis_updates_cluster::state_machine::{commands, managed_state, snapshots};
+use aegis_updates_cluster::state_machine::{commands, snapshots};
 use aegis_updates_model::base::ids::SnapshotId;
 
 use crate::control::service::WriteError;
@@ -38,7 +38,7 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         // Whether a snapshot in progress is blocking writes to the operator-managed state.
         fenced: snapshots::blocking_snapshot(state).is_some(),
         // The current digest of that state.
-        records: managed_state::digest(state).ok(),
+        records: call.api.digest_cache.digest_of(state),
         stale_ms: state_read.stale_ms,
     })
 }
