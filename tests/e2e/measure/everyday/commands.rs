@@ -31,6 +31,7 @@ pub const CLI: &[&str] = &[
     "snapshot list",
     "cluster show",
     "cluster can-stop n3",
+    // This must come last. It takes a state snapshot, which deletes old plans.
     "cluster backup",
 ];
 

@@ -30,7 +30,7 @@ async fn everyday() {
     let cli = commands::CLI.iter().map(|it| (Interface::Cli, it));
     let http = commands::HTTP.iter().map(|it| (Interface::Http, it));
     let mut missed = Vec::new();
-    for (interface, command) in cli.chain(http) {
+    for (interface, command) in http.chain(cli) {
         if !compare(&mut runners, interface, command).await {
             missed.push(command);
         }
