@@ -65,6 +65,17 @@ groups:
         annotations:
           summary: The nodes have been running different versions for an hour
           description: "Run `aegis-updates status` for the commands that return the cluster to one version."
+      # Also fires for a node that has never had a backup, such as a replacement, once any other node has had one.
+      - alert: AegisNodeBackupOverdue
+        expr: >-
+          aegis_updates_node_in_balancer
+          unless on(node) (time() - aegis_updates_node_last_backup_timestamp_seconds < 30 * 3600)
+          and on() aegis_updates_node_last_backup_timestamp_seconds
+        for: 2h
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.node }} has no backup from the last 30 hours"
+          description: Run `systemctl status aegis-updates-backup.timer aegis-updates-backup.service` on that host, and see docs/guides/backups.md.
       - alert: AegisUpdatesDiskLow
         expr: aegis_updates_disk_free_bytes < 2e9
         for: 15m

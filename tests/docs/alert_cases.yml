@@ -108,6 +108,27 @@ AegisTwoVersions:
       aegis_updates_node_info{node="db1",version="1"}: "1x60"
       aegis_updates_node_info{node="db2",version="1"}: "1x60"
 
+AegisNodeBackupOverdue:
+  severity: ticket
+  at: 120m
+  firing:
+    32 hours old:
+      aegis_updates_node_in_balancer{node="db1"}: "1x120"
+      aegis_updates_node_last_backup_timestamp_seconds{node="db1"}: "-108000x120"
+    only another node has a backup:
+      aegis_updates_node_in_balancer{node="db1"}: "0x120"
+      aegis_updates_node_in_balancer{node="db2"}: "1x120"
+      aegis_updates_node_last_backup_timestamp_seconds{node="db2"}: "0x120"
+  quiet:
+    31 hours old:
+      aegis_updates_node_in_balancer{node="db1"}: "1x120"
+      aegis_updates_node_last_backup_timestamp_seconds{node="db1"}: "-104400x120"
+    just renewed:
+      aegis_updates_node_in_balancer{node="db1"}: "1x120"
+      aegis_updates_node_last_backup_timestamp_seconds{node="db1"}: "-108000x119 7000"
+    no node uses backups:
+      aegis_updates_node_in_balancer{node="db1"}: "1x120"
+
 AegisUpdatesDiskLow:
   severity: ticket
   at: 15m

@@ -13,7 +13,7 @@ use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, log, run, succeeds};
 
 const UNIT: &str = "deploy/systemd/aegis-updates.service";
-const EXAMPLES: [&str; 8] = [
+const EXAMPLES: [&str; 10] = [
     "deploy/haproxy/haproxy-wait.cfg",
     "deploy/haproxy/haproxy.cfg",
     "deploy/logrotate/aegis-updates.logrotate",
@@ -22,6 +22,8 @@ const EXAMPLES: [&str; 8] = [
     "deploy/prometheus/prometheus.yml",
     "deploy/prometheus/alerts.yml",
     "deploy/grafana/aegis-updates.json",
+    "deploy/systemd/aegis-updates-backup.service",
+    "deploy/systemd/aegis-updates-backup.timer",
 ];
 const EXAMPLE_DIRECTORIES: [&str; 3] = ["deploy/ansible", "deploy/etcd", "deploy/valkey"];
 /// Each shell, and the path of its completion script under `/usr/share`.
