@@ -62,6 +62,7 @@ pub use local_daemons::suggest_configs;
 
 pub use self::commands::cluster::{ClusterVerb, Verbs as ClusterVerbs};
 pub use self::commands::node::{NodeVerb, Verbs as NodeVerbs};
+pub use self::commands::node_backup::{BackupArgs, RestoreArgs};
 use self::commands::{
     admin, cache, cluster, journal, node, overview, plan, policy, release, roll, scope, snapshot,
     token,

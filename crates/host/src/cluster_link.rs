@@ -15,6 +15,7 @@ use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::spec::Release;
 use aegis_updates_model::releases::repository::Repository;
+use aegis_updates_node::claim::Claim;
 use aegis_updates_node::data::replication::ActivePlan;
 use aegis_updates_node::host_machine::AppliedState;
 use anyhow::bail;
@@ -47,6 +48,11 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// writes that peers replicate to its database while the database is down.
     fn active_plan(&self) -> Option<ActivePlan> {
         None
+    }
+
+    /// Returns whether the node's active plan needs the node now.
+    fn claim(&self) -> Claim {
+        Claim::None
     }
 
     /// Returns the waits for load balancers that the active plan lets this host skip. A plan normally

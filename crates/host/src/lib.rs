@@ -24,6 +24,7 @@
 //! | The built-in process manager | `supervisor` |
 //! | Health checks, and readiness for load balancers | `availability` |
 //! | The checks and copies that keep the data across a restart | `protection` |
+//! | The archives of `node backup` and `node restore`, and those commands' requests to the daemon | `archive` |
 //! | For a plan's preview: what a restart would lose, and whether the host would refuse it | `forecast` |
 //! | Jobs that need root outside the daemon's sandbox | `helper` |
 //! | Conversion of the host's files after an upgrade of aegis-updates | `migration` |
@@ -35,6 +36,7 @@
 #![cfg_attr(feature = "testing", warn(unreachable_pub))]
 
 mod agent;
+mod archive;
 mod availability;
 mod cluster_link;
 mod executor;
@@ -85,6 +87,14 @@ pub mod secrets {
         remove as remove_stop_unit,
     };
     pub use crate::protection::secrets::{remaining_export, unimported_export};
+}
+
+/// The work of `node backup` and `node restore` in the command's own process.
+pub mod backups {
+    pub use crate::archive::destination::Destination;
+    pub use crate::archive::format::{Archive, Manifest, Recipient};
+    pub use crate::archive::protocol::{Caveats, Connection};
+    pub use crate::archive::{Backup, Error};
 }
 
 // The conversion of a host's files at the daemon's start.

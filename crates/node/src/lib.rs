@@ -6,6 +6,7 @@
 //! | `host_machine` | The next action on this host, from what the cluster's leader has asked of the node |
 //! | `data` | Whether the host starts a binary, restores data first, or refuses because data would be lost |
 //! | `automatic_start` | Which binary the built-in supervisor starts after a crash or a reboot |
+//! | `claim` | Whether a backup must give way to a plan |
 //! | `edit_phase` | Whether a start gets an operator's edited settings or the previous ones |
 //! | `hang` | When the host kills a database that does not respond and ignores its stop signal |
 //! | `restart_guard` | Whether a database that crashed as its replicas' primary may start again, or would overwrite their newer data |
@@ -19,6 +20,7 @@
 #![warn(unreachable_pub)]
 
 pub mod automatic_start;
+pub mod claim;
 pub mod data;
 pub mod edit_phase;
 pub mod hang;

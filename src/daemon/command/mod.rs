@@ -2,7 +2,7 @@
 //! handled here, including their output and exit status.
 //!
 //! They are `serve`, `run-database`, `data-helper`, `adopt`, `doctor`, `config`, `cluster init`,
-//! `cluster join`, `cluster recover` and `node leave`. Subcommands that call the API are passed to
+//! `cluster join`, `cluster recover`, `node backup`, `node restore` and `node leave`. Subcommands that call the API are passed to
 //! `cli`.
 //!
 //! A `Verb` is a parsed subcommand, and `Exit::Reached` means success. `term::data` prints to
@@ -17,6 +17,7 @@
 //! }
 //! ```
 
+mod backup;
 mod bootstrap;
 mod doctor;
 mod hand_back;
@@ -27,6 +28,7 @@ mod login;
 mod prompt;
 mod set_up;
 
+use std::convert::identity;
 use std::fmt::Display;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -133,6 +135,12 @@ pub async fn run(cli: Cli) -> Exit {
             let result = leave::run(&config, &globals).await;
             result.err().unwrap_or(Exit::Reached)
         }
+        Verb::Node(NodeVerbs::Node(NodeVerb::Backup(args))) => backup::back_up(&args, &globals)
+            .await
+            .unwrap_or_else(identity),
+        Verb::Node(NodeVerbs::Node(NodeVerb::Restore(args))) => backup::restore(*args, globals)
+            .await
+            .unwrap_or_else(identity),
         verb => return cli::run(globals, verb).await,
     };
     term::finish(exit)

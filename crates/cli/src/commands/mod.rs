@@ -16,6 +16,7 @@ pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod journal_export;
 pub(crate) mod node;
+pub(crate) mod node_backup;
 mod node_data;
 pub(crate) mod overview;
 pub(crate) mod plan;

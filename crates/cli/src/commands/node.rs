@@ -17,6 +17,7 @@ use aegis_updates_model::data::copy::CopyId;
 use clap::Subcommand;
 
 use super::drain::{DrainArgs, drain, undrain};
+use super::node_backup::{BackupArgs, RestoreArgs};
 use super::node_data;
 use crate::exit::{Exit, Failure};
 use crate::follow::{excerpts, watch};
@@ -170,6 +171,16 @@ pub enum NodeVerb {
         #[arg(long)]
         host_is_off: bool,
     },
+    /// Write an encrypted archive of the node on this host
+    ///
+    /// Run this as root on the host itself. The database keeps serving. The command succeeds only if the
+    /// node's binary has read the archived files and found their records. It first waits for a running plan.
+    Backup(BackupArgs),
+    /// Restore the node on this host from an archive
+    ///
+    /// Run this as root on the host itself. It checks the archive with the installed binary, and then restores
+    /// it in a restart of the node. The replaced files are kept as a copy, but the replaced values of secrets are not.
+    Restore(Box<RestoreArgs>),
     /// List the copies of a node's data directory
     ///
     /// A host copies the data directory before a restart, and keeps the files that a rollback or a
@@ -206,7 +217,7 @@ const NODE: &[Column<Node>] = columns![Node:
     "in progress" in_hand, "plan" in_hand_of, "activity" doing, "step" step,
     "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.daemon_version, "drifted" drifted,
     "observe-only" watched, "marked down" marked_down,
-    "crashes last hour" remarks.recent_crashes,
+    "crashes last hour" remarks.recent_crashes, "last backup" remarks.data.last_backup_unix_ms as node_data::describe_time,
     "health error" remarks.unhealthy_reason, "pending changes" remarks.pending_changes, "attention" remarks.problem,
     "missing data" remarks.data.missing as node_data::describe_models, "lost data" losses as node_data::describe_losses,
 ];
@@ -263,7 +274,7 @@ pub(crate) async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandR
                 )
             }
         }
-        NodeVerb::Leave { .. } => {
+        NodeVerb::Leave { .. } | NodeVerb::Backup(_) | NodeVerb::Restore(_) => {
             return Err(Failure::usage(crate::session::NEEDS_DAEMON));
         }
         NodeVerb::MarkDown { node } => mark_down(session, &node).await?,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::nodes::{DataCopies, DataCopy, NodeResponse};
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
 use aegis_updates_model::data::status::LostData;
@@ -79,6 +80,11 @@ pub(crate) fn describe_losses(losses: &[LostData]) -> String {
     output::cell(&(!losses.is_empty()).then(|| losses.join("; ")))
 }
 
+/// Formats a time in Unix milliseconds as a table cell.
+pub(crate) fn describe_time(unix_ms: &Option<u64>) -> String {
+    output::cell(&unix_ms.and_then(|ms| rfc3339(ms - ms % 1_000)))
+}
+
 /// Formats the names of data models as a table cell.
 pub(crate) fn describe_models(models: &BTreeSet<String>) -> String {
     output::cell(&(!models.is_empty()).then_some(models))
@@ -94,6 +100,7 @@ const fn describe_kind(kind: CopyKind) -> &'static str {
         CopyKind::WholeDirectory => "whole directory",
         CopyKind::Replaced => "replaced files",
         CopyKind::Converted => "converted for a rollback",
+        CopyKind::Archive => "files of an archive",
     }
 }
 

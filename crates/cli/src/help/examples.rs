@@ -47,6 +47,8 @@ const EXAMPLES: &[&str] = &[
     "node retry db2",
     "node skip db2 --reason 'host is down'",
     "node label db2 rack=r7",
+    "node backup /srv/backup/ --recipient age1YOURPUBLICKEY",
+    "node restore db2-20270108T030000Z.tar.age --identity key.txt",
     "node copies db2",
     "node delete-copy db2 c-3",
     "node acknowledge-loss db2 --reason 'secrets entered again'",

@@ -174,7 +174,7 @@ fn format_value(value: &Value) -> String {
 }
 
 /// Formats a byte count in binary units with one decimal, such as `2.0 GiB`.
-pub(crate) fn size(bytes: &Option<u64>) -> String {
+pub fn size(bytes: &Option<u64>) -> String {
     let Some(bytes) = *bytes else {
         return "-".to_owned();
     };

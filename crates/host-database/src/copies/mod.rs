@@ -4,6 +4,7 @@
 //! user. `store` keeps the copies out of that user's reach, in a directory that `placement` chooses.
 //! The `node` crate's `data` module decides which copies are made, restored and deleted.
 
+mod archives;
 mod data_dir;
 mod migration;
 mod own_files;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! STORE/
-//!     ID/        a complete copy, with a manifest. It is never changed
+//!     ID/        a complete copy, with a manifest. Only a backup changes its own
 //!     scratch/   the copy for a trial, or one that is being made or deleted
 //! ```
 
@@ -38,6 +38,18 @@ pub struct Manifest {
     binary: Option<Digest>,
     bytes: u64,
     links: Links,
+}
+
+impl Manifest {
+    /// It names no binary, so that no rollback restores the copy.
+    pub(super) const fn of_archive(bytes: u64) -> Self {
+        Self {
+            kind: CopyKind::Archive,
+            binary: None,
+            bytes,
+            links: Links::new(),
+        }
+    }
 }
 
 /// Something that an operator should know about a store.
@@ -176,7 +188,7 @@ impl Store {
     }
 
     /// Returns `None` only if the copy is known to be missing.
-    fn find(&self, id: &CopyId) -> Result<Option<PathBuf>, Error> {
+    pub(super) fn find(&self, id: &CopyId) -> Result<Option<PathBuf>, Error> {
         for path in self.roots().map(|root| root.join(id.as_str())) {
             let exists = path.try_exists().map_err(io_context("read", &path));
             if exists.map_err(|error| self.named(error))? && id.as_str() != SCRATCH {
@@ -189,8 +201,9 @@ impl Store {
     pub fn files_of(&self, id: &CopyId) -> Result<SavedFiles, Error> {
         let directory = self.find(id)?.ok_or_else(|| self.not_found(id))?;
         let manifest: Option<Manifest> = json_file::read(&directory.join(MANIFEST))?;
-        // A converted model goes wherever the live links lead.
-        let manifest = manifest.filter(|it| it.kind != CopyKind::Converted);
+        // A converted model or an archive goes wherever the live links lead.
+        let manifest =
+            manifest.filter(|it| !matches!(it.kind, CopyKind::Converted | CopyKind::Archive));
         let links = manifest.map(|manifest| manifest.links);
         Ok(SavedFiles { directory, links })
     }
@@ -221,10 +234,21 @@ impl Store {
                 bytes: copied.bytes,
                 links: copied.links,
             };
-            json_file::write(&scratch.join(MANIFEST), &manifest)?;
-            rustix::fs::syncfs(&data.handle).map_err(errno_context("sync", scratch))?;
-            files::rename_durably(scratch, &self.root()?.join(id.as_str()))
+            self.commit(data, scratch, id, &manifest)
         })
+    }
+
+    /// Turns the directory `filled` into the copy `id`, durably.
+    pub(super) fn commit(
+        &self,
+        data: &DataDir,
+        filled: &Path,
+        id: &CopyId,
+        manifest: &Manifest,
+    ) -> Result<(), Error> {
+        json_file::write(&filled.join(MANIFEST), manifest)?;
+        rustix::fs::syncfs(&data.handle).map_err(errno_context("sync", filled))?;
+        files::rename_durably(filled, &self.root()?.join(id.as_str()))
     }
 
     /// Creates an empty scratch directory that belongs to this process's user.
@@ -249,9 +273,7 @@ impl Store {
                 bytes: size(&copy).map_err(io_context("read", &copy))?,
                 links: Links::new(),
             };
-            json_file::write(&copy.join(MANIFEST), &manifest)?;
-            rustix::fs::syncfs(&data.handle).map_err(errno_context("sync", &copy))?;
-            files::rename_durably(&copy, &root.join(id.as_str()))?;
+            self.commit(data, &copy, id, &manifest)?;
             Ok(manifest.bytes)
         };
         save().map_err(|error| self.named(error))
@@ -291,7 +313,10 @@ impl Store {
 
     /// Runs `fill` with the path of a scratch directory that does not exist yet, and leaves nothing
     /// behind if it fails.
-    fn with_scratch<T>(&self, fill: impl FnOnce(&Path) -> Result<T, Error>) -> Result<T, Error> {
+    pub(super) fn with_scratch<T>(
+        &self,
+        fill: impl FnOnce(&Path) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         self.remove_scratch()?;
         let result = fill(&self.root()?.join(SCRATCH));
         if result.is_err() {
@@ -330,7 +355,7 @@ impl Store {
     }
 
     /// Replaces the handle's path in an error with the one that an operator knows.
-    fn named(&self, mut error: Error) -> Error {
+    pub(super) fn named(&self, mut error: Error) -> Error {
         for Directory { handle, path, .. } in &self.found.usable {
             if let Ok(rest) = error.path.strip_prefix(path_of(handle)) {
                 error.path = path.join(rest);

@@ -245,6 +245,7 @@ impl Driver {
         protector.fence.note_progress(is_progressing);
         protector.note_failing(self.host.is_failing());
         protector.note_losses(&self.host.ledger);
+        protector.backups.note_work(&self.host.ledger);
     }
 
     async fn perform(

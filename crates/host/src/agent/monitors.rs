@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
-use crate::protection::{Protector, RunMonitor};
+use crate::protection::{Protector, RunMonitor, backups};
 
 /// The normal interval of the tasks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +37,15 @@ pub(super) fn spawn(
     tasks.spawn(monitor_pauses(effects.clone()));
     tasks.spawn(monitor_commands(effects.clone()));
     tasks.spawn(record_ecosystem_settings(effects.clone()));
+    tasks.spawn(serve_backups(effects.clone()));
     tasks
+}
+
+/// Responds to `node backup` and `node restore`.
+async fn serve_backups(effects: Arc<dyn HostEffects>) {
+    if let Some(protector) = effects.protector() {
+        Box::pin(backups::serve(protector)).await;
+    }
 }
 
 /// Records the settings that PM2's ecosystem file declares, unless they are recorded already. The host

@@ -238,7 +238,7 @@ fn encode_as_failed(result: Result<impl Serialize, impl std::fmt::Display>) -> V
 
 /// Takes the lock on the data copies, and waits if another helper holds it, such as one of an earlier
 /// daemon. Dropping the returned file releases the lock.
-fn lock_copies(directory: &Path) -> Result<File> {
+pub(crate) fn lock_copies(directory: &Path) -> Result<File, files::Error> {
     let path = directory.join("copies.lock");
     let file = File::create(&path).map_err(io_context("create", &path))?;
     file.lock().map_err(io_context("lock", &path))?;

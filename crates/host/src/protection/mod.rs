@@ -10,11 +10,12 @@
 //! | During a planned restart | `restart_steps`, which uses `rehearsal`, `settings`, `fence`, `counting` and `copies` |
 //! | At the end of an operator's drain | `reboot` |
 //! | Between restarts | `run_monitor`, `secrets`, `standby` |
-//! | On request | `status`, `preview`, `catalog` |
+//! | On request | `status`, `preview`, `catalog`, `backups` |
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
 
+pub(crate) mod backups;
 pub(crate) mod catalog;
 mod copies;
 mod counting;
@@ -51,6 +52,7 @@ use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_node::data::carry_step::PlanActivity;
 use aegis_updates_node::host_machine::{LastExit, Ledger};
 
+use self::backups::Backups;
 use self::copies::{CopyUpkeep, EmptyStoreCache};
 use self::counting::GraphCache;
 use self::exit_files::FilesAtExit;
@@ -82,6 +84,7 @@ pub struct Protector {
     pub last_rehearsal: LastRehearsal,
     pub probed_binaries: ProbedBinaries,
     pub(crate) silence: SilenceTracker,
+    pub(crate) backups: Backups,
     state_file: Arc<StateFile>,
     copy_upkeep: CopyUpkeep,
     empty_store: EmptyStoreCache,
@@ -110,6 +113,7 @@ impl Protector {
             last_rehearsal: LastRehearsal::default(),
             probed_binaries: ProbedBinaries::default(),
             silence: SilenceTracker::default(),
+            backups: Backups::default(),
             copy_upkeep: CopyUpkeep::default(),
             empty_store: EmptyStoreCache::default(),
             graph_cache: GraphCache::default(),

@@ -55,6 +55,7 @@ impl Protector {
             status.table_gaps.0.clear();
         }
         self.secrets.add_status(&mut status);
+        status.last_backup_unix_ms = self.backups.last_unix_ms();
         status
     }
 

@@ -138,7 +138,7 @@ impl Session<'_> {
             stops_last: trial.stops_last,
             conversion: None,
             timing: None,
-            is_background: self.is_rehearsal || self.is_background,
+            is_background: self.is_rehearsal || self.is_background || self.is_backup,
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),
             address: super::peers::resolve_one(&self.site.address).await?,

@@ -40,6 +40,20 @@ impl CopyId {
         Self(format!("replaced-{self}"))
     }
 
+    /// Names the copy from which `node backup` writes its archive.
+    pub fn of_backup() -> Self {
+        Self("backup".to_owned())
+    }
+
+    /// Names the copy into which `node restore` unpacks the archive that was made at this time.
+    pub fn of_archive(created_unix_ms: u64) -> Self {
+        Self(format!("archive-{created_unix_ms}"))
+    }
+
+    pub fn is_archive(&self) -> bool {
+        self.0.starts_with("archive-")
+    }
+
     pub fn is_converted(&self) -> bool {
         self.0.starts_with("converted-")
     }

@@ -40,6 +40,8 @@ pub enum CopyKind {
     Replaced,
     /// One model, exported for the previous binary. It exists only during a rollback.
     Converted,
+    /// The files of an archive that `node backup` is writing, or that `node restore` has unpacked.
+    Archive,
 }
 
 /// One immutable copy of the data directory.

@@ -18,7 +18,7 @@ pub const CLIENT_WAIT: Millis = Millis::seconds(30);
 pub(crate) const SHORT_WAIT: Millis = Millis::seconds(7);
 /// The longest restart after which every client still connects within `CLIENT_WAIT`. An older kernel
 /// repeats a SYN at 15 s, and then not until 31 s.
-pub(crate) const LAST_RETRY: Millis = Millis::seconds(15);
+pub const LAST_RETRY: Millis = Millis::seconds(15);
 
 /// The times, in seconds since its first SYN, at which a Linux client repeats that SYN. The first list is
 /// for Linux 6.5 and later, with the default `tcp_syn_linear_timeouts`. The second is for older kernels.

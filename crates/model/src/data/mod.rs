@@ -15,8 +15,9 @@
 //! | `carry` | The export and import of what a restart forgets, such as secrets |
 //! | `fence`, `shut_out` | The period in which clients are kept out, and why it can outlast a failed restart |
 //! | `table_gaps` | By how many rows a node's SQL tables differ from its peers' after an outage |
-//! | `reasons`, `error`, `status` | Refusals, findings, errors and losses, as an operator sees them |
+//! | `reasons`, `error`, `backup`, `status` | Refusals, findings, errors and losses, as an operator sees them |
 
+pub mod backup;
 pub mod carry;
 pub mod copy;
 pub mod error;
@@ -35,6 +36,7 @@ pub mod task;
 pub mod timing;
 pub mod trial;
 
+pub use self::backup::BackupError;
 pub use self::carry::{Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS};
 pub use self::copy::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained, newest};
 pub use self::error::{DataError, WrongState};

@@ -49,12 +49,14 @@ pub struct DataStatus {
     pub lists_lost_secrets: bool,
     /// Whether the database refuses the host's login while it has secrets that a restart forgets.
     pub is_export_login_refused: bool,
+    /// When the node's last successful `node backup` began. Null if it has had none.
+    pub last_backup_unix_ms: Option<u64>,
 }
 
 impl DataStatus {
     /// Whether the node has no missing or unreadable data, no refused rollback and no loss that the cluster
-    /// has yet to record. The five fields that are copied below are ignored. They describe an earlier loss,
-    /// the progress of a check or a refused login, and a rollback would repair none of those.
+    /// has yet to record. The fields that are copied below are ignored. They describe an earlier loss,
+    /// the progress of a check, a refused login or a backup, and a rollback would repair none of those.
     pub fn is_clear(&self) -> bool {
         let clear = Self {
             table_gaps: self.table_gaps.clone(),
@@ -62,6 +64,7 @@ impl DataStatus {
             examined_binaries: self.examined_binaries.clone(),
             lists_lost_secrets: self.lists_lost_secrets,
             is_export_login_refused: self.is_export_login_refused,
+            last_backup_unix_ms: self.last_backup_unix_ms,
             ..Self::default()
         };
         *self == clear

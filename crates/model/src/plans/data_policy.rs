@@ -102,6 +102,11 @@ impl DataPolicy {
         policy
     }
 
+    /// Returns the unpacked archive that the restart restores, if it comes from `node restore`.
+    pub fn archive(&self) -> Option<&CopyId> {
+        self.restore_copy.as_ref().filter(|it| it.is_archive())
+    }
+
     pub fn accepts(&self, model: &str) -> bool {
         self.accept_loss.contains(model)
     }

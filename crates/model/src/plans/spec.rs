@@ -148,6 +148,9 @@ impl Spec {
             Err(InvalidRestore::NotARestart)
         } else if self.nodes.as_ref().is_none_or(|nodes| nodes.len() != 1) {
             Err(InvalidRestore::NotOneNode)
+        } else if self.data.archive().is_some() {
+            // All of an archive is restored, and an empty node has no loss to accept.
+            Ok(())
         } else if self
             .data
             .accept_loss

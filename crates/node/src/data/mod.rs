@@ -18,6 +18,7 @@ mod evidence;
 pub mod procedure;
 pub mod records;
 
+pub use self::decision::archive::filled_models;
 pub use self::decision::{carry_step, fence, follow_up};
 pub use self::evidence::{level_tables, missed_writes, outage, replication, row_gaps};
 pub use self::procedure::host;

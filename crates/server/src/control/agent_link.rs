@@ -26,6 +26,7 @@ use aegis_updates_model::forecast::Forecast;
 use aegis_updates_model::plans::balancer_waits::{self, BalancerWait};
 use aegis_updates_model::plans::spec::{DrainExpiry, Release};
 use aegis_updates_model::releases::repository::Repository;
+use aegis_updates_node::claim::Claim;
 use aegis_updates_node::data::replication::ActivePlan;
 use aegis_updates_node::host_machine::AppliedState;
 use anyhow::Context as _;
@@ -90,6 +91,12 @@ impl ClusterLink for AgentLink {
     fn active_plan(&self) -> Option<ActivePlan> {
         let state = self.member_service.replica().state();
         ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)
+    }
+
+    fn claim(&self) -> Claim {
+        let state = self.member_service.replica().state();
+        let plan = state.active_plan_of(&self.node);
+        plan.map(Claim::of_plan).unwrap_or_default()
     }
 
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {

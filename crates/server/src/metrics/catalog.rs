@@ -55,6 +55,8 @@ catalog! {
         NODE_DATA_MISSING "node_data_missing" ["node"]
             "Data models that lack records since the last restart, which keeps the node out of rotation";
         NODE_DATA_LOST "node_data_lost" ["node"] "Losses of data that no operator has accepted or acknowledged";
+        LAST_BACKUP "node_last_backup_timestamp_seconds" ["node"]
+            "Unix time at which the last successful `node backup` began. Absent if there was none";
         DISK_FREE "disk_free_bytes" ["node"] "Free space for releases and previous binaries";
         STEP_DURATION "step_duration_seconds" ["node", "step"]
             "Time in the current step, such as `Staging` or `Verifying`. Present only during a step";

@@ -189,6 +189,9 @@ fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sa
     ] {
         scrape.gauges(metric, [([node.to_string()], value)]);
     }
+    let last_backup = sample.remarks.data.last_backup_unix_ms;
+    let last_backup = last_backup.map(|at_ms| ([node.to_string()], seconds(at_ms)));
+    scrape.gauges(&catalog::LAST_BACKUP, last_backup);
     if let Some(version) = &sample.version {
         scrape.gauges(
             &catalog::NODE_INFO,

@@ -230,6 +230,33 @@ impl Aegis {
         Ok(replaced)
     }
 
+    /// Gives the secrets these values, and reads them back. Other secrets stay.
+    pub async fn overwrite_secrets(&self, secrets: &Secrets) -> Result<(), DataError> {
+        let (names, values): (Vec<String>, Vec<&String>) = secrets
+            .smallest_first()
+            .into_iter()
+            .map(|(name, value)| (name.clone(), value))
+            .unzip();
+        let endpoint = self.batch_endpoint();
+        let current = self.read_each(&names).await?;
+        for ((name, value), current) in names.iter().zip(&values).zip(current) {
+            if current.as_ref() != Some(value) {
+                self.write_secret(&endpoint, name, value).await?;
+            }
+        }
+        let stored = self.read_each(&names).await?;
+        if !stored
+            .iter()
+            .map(Option::as_ref)
+            .eq(values.into_iter().map(Some))
+        {
+            return Err(bad_response(
+                "the vault does not keep an imported secret".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
     pub async fn write_secret(
         &self,
         endpoint: &Endpoint,

@@ -77,7 +77,7 @@ impl Location {
     /// Opens the store for changes. This has two side effects: a store that is inside the data directory
     /// is moved out of it if possible, and a restore that aegis-updates 0.1.0 left unfinished is
     /// finished.
-    pub(in crate::helper) fn store(&self, data: &DataDir) -> Result<CopyStore, DataError> {
+    pub(crate) fn store(&self, data: &DataDir) -> Result<CopyStore, DataError> {
         Ok(CopyStore::create(data, files::parent(&self.helper_dir))?)
     }
 }

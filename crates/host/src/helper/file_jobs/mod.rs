@@ -12,15 +12,17 @@ mod location;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::{Adapter, CopyStore, aegis, is_missing, wait_for_room};
+use aegis_updates_host_os::json_file;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::other_files::OtherFiles;
 use aegis_updates_model::data::trial::Files;
+use aegis_updates_node::data::procedure::backup::Due;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -28,6 +30,9 @@ pub(crate) use self::location::Location;
 pub(crate) use self::restore::REMOVED_FILE;
 use self::restore::{restore, selector};
 use super::other_files::{Links, Scope};
+
+/// The file in an unpacked archive that holds all but its data. The prefix keeps it out of every restore.
+pub(crate) const ATTACHMENT_FILE: &str = ".aegis-updates-archive.json";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum FileJob {
@@ -53,6 +58,10 @@ pub enum FileJob {
         kind: CopyKind,
         binary: Option<Digest>,
     },
+    /// Copies files of the running database for a backup, and lists those that are torn.
+    CopyLive(CopyId, Due),
+    /// Reads the `Attachment` of an unpacked archive.
+    ReadAttachment(CopyId),
     /// Lists the models whose live files differ from this copy.
     Changes(CopyId),
     /// Makes live files equal to those in the copy.
@@ -138,6 +147,21 @@ impl FileJob {
                     wait_for_room(&data, &store, 1, &is_wanted)?;
                 }
                 json!(store.save(&data, id, (*kind, *binary), is_wanted)?)
+            }
+            Self::CopyLive(id, due) => json!(match due {
+                Due::Everything => store()?.save_live(&data, id)?,
+                Due::Files(files) => store()?.renew_live(&data, id, files)?,
+                Due::Models(models) => {
+                    let mut model_files = adapter.model_files();
+                    model_files.retain(|model, _| models.contains(model));
+                    let paths = model_files.into_values().flatten().map(PathBuf::from);
+                    store()?.renew_live(&data, id, &Vec::from_iter(paths))?
+                }
+            }),
+            Self::ReadAttachment(copy) => {
+                let store = store()?;
+                let path = store.files_of(copy)?.directory.join(ATTACHMENT_FILE);
+                json_file::read(&path)?.ok_or_else(|| DataError::missing_copy(copy))?
             }
             Self::Changes(copy) => {
                 let store = store()?;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use aegis_updates_host_os::MutexExt as _;
-use aegis_updates_model::data::copy::{CopyInfo, CopyKind};
+use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_model::data::error::DataError;
 
 pub(super) use self::upkeep::CopyUpkeep;
@@ -56,6 +56,8 @@ impl Session<'_> {
             .list_copies(location, is_known_empty)
             .await?;
         cache.record_listing(data_dir, &copies);
+        // A backup deletes its own copy, and may still be reading it during a restart.
+        copies.retain(|copy| copy.id != CopyId::of_backup());
         if self.site.adapter.has_own_log() {
             // A rollback restores a `WholeDirectory` copy if it finds one. A member of a database that
             // replicates through its own log, as etcd does, would then lack writes that it has acknowledged.

@@ -11,6 +11,8 @@
 //!
 //! The fence's `Terms` name who is kept from the database: everyone, only the peers, or nobody.
 
+use std::sync::atomic::Ordering;
+
 use aegis_updates_host_os::{MutexExt as _, since_boot_ms};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
@@ -70,8 +72,9 @@ impl FenceControl {
     /// Records whether the host is still working on a restart, and passes a change on to the
     /// listener. Once the host has given up, the listener refuses clients instead of making them wait.
     pub(crate) fn note_progress(&self, is_progressing: bool) {
-        let earlier = self.is_progressing.locked().replace(is_progressing);
-        if earlier != Some(is_progressing) {
+        let mut noted = self.is_progressing.locked();
+        let is_progressing = is_progressing || self.is_held_for_backup.load(Ordering::Relaxed);
+        if noted.replace(is_progressing) != Some(is_progressing) {
             self.site.control().set_given_up(!is_progressing);
         }
     }

@@ -11,13 +11,16 @@
 //! | Module | Job |
 //! |---|---|
 //! | `restart` | Raises the fence before the stop, and lowers it after the checks |
+//! | `backup` | Raises the fence while a backup copies the files that clients keep rewriting |
 //! | `commands` | Keeps the process manager's own commands from waiting behind the fence |
 //! | `failed_restart` | Removes the fence if it would only prolong an outage |
 
+mod backup;
 mod commands;
 mod failed_restart;
 mod restart;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -63,6 +66,8 @@ pub struct FenceControl {
     /// case the listener refuses clients instead of making them wait. `None` until the host's event loop
     /// first calls `note_progress`.
     is_progressing: Mutex<Option<bool>>,
+    /// The fence is up for a backup, so clients wait although no restart is progressing.
+    is_held_for_backup: AtomicBool,
     /// Why the fence is still up after the host has given up on a restart, and since when, in
     /// milliseconds after boot. `failed_restart` sets it.
     cause: Mutex<Option<(FenceCause, u64)>>,
@@ -75,6 +80,7 @@ impl FenceControl {
             state_file,
             standby,
             is_progressing: Mutex::default(),
+            is_held_for_backup: AtomicBool::new(false),
             cause: Mutex::default(),
         }
     }

@@ -25,7 +25,7 @@ const KEY_DIRECTORY: &str = ".aegis-updates-keys";
 const KEY_BYTES: usize = 32;
 
 /// Where a node stores the key for its next export.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ExportKey {
     /// The key file in `KEY_DIRECTORY`. It is used if that directory exists and the key can be read or
     /// created.

@@ -3,7 +3,7 @@
 //! next process. The `Carry`, a record in the host's state, notes what was exported. It also notes whether
 //! the import is *due*: the process that had the secrets has exited, and they are not yet restored.
 //!
-//! The secrets are exported at three moments, and at no other:
+//! Apart from a backup, the secrets are exported at three moments:
 //!
 //! - A plan has shut clients out, and is about to stop the database (`export`).
 //! - An operator drains the node (`export`). The export is renewed if the vault changes during that drain,
@@ -88,7 +88,7 @@ impl Secrets {
         }
     }
 
-    fn key(&self) -> ExportKey {
+    pub(super) fn key(&self) -> ExportKey {
         ExportKey::of(&self.site.helper.directory, &self.site.install)
     }
 

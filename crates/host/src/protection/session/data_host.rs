@@ -141,6 +141,10 @@ impl DataHost for Session<'_> {
         step_span("import", self.protector.secrets.import(&self.state, parts)).await
     }
 
+    async fn import_archive(&mut self, copy: &CopyId) -> Result<(), DataError> {
+        step_span("import", self.import_attachment(copy)).await
+    }
+
     async fn delete_export(&mut self) -> Result<(), DataError> {
         self.protector.secrets.delete_export().await
     }
@@ -188,6 +192,11 @@ impl DataHost for Session<'_> {
     }
 
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, DataError> {
+        if let Files::Copy(copy) = &trial.files
+            && copy.is_archive()
+        {
+            return step_span("trial", self.try_archive(task, trial, copy)).await;
+        }
         let began = Instant::now();
         let outcome = step_span("trial", self.run_trial(task, trial, None)).await?;
         self.observations

@@ -29,6 +29,8 @@ pub(super) struct Session<'a> {
     /// This step is a check between planned restarts. Its trials run at a low priority too, and a single
     /// count is not retried.
     pub(super) is_background: bool,
+    /// This step is a backup. Its trial runs at a low priority too.
+    pub(super) is_backup: bool,
     /// This step is the comparison after a start.
     pub(super) is_comparison: bool,
     /// The comparison can begin early, while the restarted database is still being probed for health. It
@@ -77,6 +79,7 @@ impl<'a> Session<'a> {
             state,
             is_rehearsal: false,
             is_background: false,
+            is_backup: false,
             is_comparison: false,
             count_not_before: None,
             observations: Observations::default(),

@@ -58,11 +58,11 @@ impl Standby {
         names.retain(|name| state.replicates && !name.is_empty());
         settings.peers = peer_addresses(&names).await?;
         let has_peers = !settings.peers.is_empty();
-        if let Some(plan) = site.link.active_plan()
-            && has_peers
-        {
+        let plan = site.link.active_plan().map(|plan| plan.id);
+        let is_fresh = measurement == Measurement::Fresh;
+        if has_peers && (plan.is_some() || is_fresh) {
             let earlier = self.sources.locked().clone();
-            if measurement == Measurement::Fresh || earlier.plan != Some(plan.id) {
+            if is_fresh || earlier.plan != plan {
                 let measured = sources::measure(site, earlier, &settings, &names).await;
                 *self.sources.locked() = measured;
             }

@@ -55,6 +55,8 @@ pub enum Amount {
     },
     /// An operator has chosen to restore this copy, so whatever changed after it was made is lost.
     ChangesSince(CopyId),
+    /// An archive's records replace those that the node has.
+    Replaced,
     /// The database has failed to write its latest records to its files, so they are lost when it stops.
     Unsaved,
     /// The model may have records, but they could not be counted, so a loss cannot be ruled out.
@@ -169,6 +171,7 @@ impl fmt::Display for Loss {
                 Ok(())
             }
             Amount::ChangesSince(copy) => write!(f, "any changes to {model} since copy {copy}"),
+            Amount::Replaced => write!(f, "{model}: the archive replaces the current records"),
             Amount::Unsaved => write!(
                 f,
                 "{model}: the database has failed to save its latest records"

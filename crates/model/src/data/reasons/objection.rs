@@ -90,6 +90,12 @@ pub enum Objection {
         join(.losses, "; ")
     )]
     UnreadableCopy { copy: CopyId, losses: Vec<Loss> },
+    /// The daemon could neither verify the restored database nor import its secrets.
+    #[error(
+        "the archive's users refuse the daemon's login. Put an administrator's login from the time of the \
+         backup in `database.credentials_file`, and try again"
+    )]
+    ArchiveRefusesLogin,
     /// The restarted database lacks data.
     #[error("data is missing after the restart ({})", join(.0, "; "))]
     Missing(Vec<Loss>),

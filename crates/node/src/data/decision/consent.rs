@@ -88,6 +88,7 @@ fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
         | Amount::ChangesSince(_)
         | Amount::Unsaved
         | Amount::Uncounted
+        | Amount::Replaced
         | Amount::Moved => false,
     };
     let was_missing = models_of(&facts.situation.missing()).contains(&loss.model);

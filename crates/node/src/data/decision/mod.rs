@@ -12,6 +12,7 @@
 //! missing fact (`Stop::Ask`), which the caller gathers before it calls the function again.
 
 pub(super) mod after_crash;
+pub(super) mod archive;
 pub mod carry_step;
 mod consent;
 mod conversion;
@@ -45,7 +46,7 @@ use crate::data::evidence::{Facts, Situation, Stop, lost_with_process};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RestoreChoice {
     /// `--restore-copy` restores the models that `--accept-loss` names from this copy. Their changes
-    /// since the copy are lost.
+    /// since the copy are lost. From an unpacked archive, it restores every model.
     NamedModels(CopyId),
     /// An update or a restart restores nothing, and loses only what the target cannot read.
     Nothing,
@@ -126,6 +127,7 @@ fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {
         // Without a known data directory there is no copy, so nothing can be restored.
         _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
+        RestoreChoice::NamedModels(copy) if copy.is_archive() => archive::propose(facts, &copy)?,
         RestoreChoice::NamedModels(copy) => named_models::propose(facts, &copy)?,
         RestoreChoice::Nothing => forward::propose(facts)?,
         // A whole copy replaces every file, so it needs none of the extra restore below.
@@ -148,7 +150,10 @@ fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop
     // `survivors` are the in-memory models that the target kept in a trial, so the restart does not lose
     // them. Prefer this decision's trial to the earlier rehearsal.
     let survivors = start.survivors.as_ref().or(facts.survivors());
-    let losses = add_exit_losses(facts, losses, survivors);
+    let mut losses = add_exit_losses(facts, losses, survivors);
+    if facts.task.policy.archive().is_some() {
+        losses = merge(losses, archive::replaced_secrets(facts));
+    }
     Ok(Proposal { losses, start })
 }
 

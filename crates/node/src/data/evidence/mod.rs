@@ -19,6 +19,7 @@
 //! function returns such a result. If the result is missing, the function returns `Stop::Ask`: the host then
 //! runs that trial, and calls the whole decision again.
 
+pub(super) mod backup;
 mod damage;
 pub(super) mod facts;
 mod file_risks;

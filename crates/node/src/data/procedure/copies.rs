@@ -147,9 +147,10 @@ impl<H: DataHost> Step<'_, H> {
         }
         // Protect the copy that `--restore-copy` named, so that an operator can restore more kinds of
         // data from it. A whole copy is not protected, because a later rollback would restore it although
-        // it is outdated.
+        // it is outdated. An unpacked archive has been restored in full.
         let is_source = |it: &&CopyInfo| {
-            task.policy.restore_copy.as_ref() == Some(&it.id) && it.kind != CopyKind::WholeDirectory
+            task.policy.restore_copy.as_ref() == Some(&it.id)
+                && !matches!(it.kind, CopyKind::WholeDirectory | CopyKind::Archive)
         };
         if let Some(source) = copies.iter().find(is_source) {
             self.records

@@ -98,6 +98,12 @@ pub trait DataHost {
     /// export is damaged, or if the database refuses the settings.
     async fn import(&mut self, parts: Export) -> Result<Export, DataError>;
 
+    /// Writes the secrets and settings of an unpacked archive to the running database, over any with the
+    /// same names. Fails unless the database then returns each secret.
+    async fn import_archive(&mut self, copy: &CopyId) -> Result<(), DataError> {
+        Err(DataError::missing_copy(copy))
+    }
+
     async fn delete_export(&mut self) -> Result<(), DataError>;
 
     /// Returns a note for the operator about each kind of data that the database is known to hold, and

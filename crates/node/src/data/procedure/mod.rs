@@ -19,6 +19,7 @@
 //! The steps keep their progress in `Records`, the durable state of the data checks, and store it before
 //! each change to the database's files. Any step can therefore be repeated after a crash of the daemon.
 
+pub mod backup;
 mod carry;
 mod comparison;
 mod copies;

@@ -102,6 +102,12 @@ impl<H: DataHost> Step<'_, H> {
         if !verdict.missing.is_empty() {
             return Err(self.keep_out_of_rotation(binary, verdict.missing).await?);
         }
+        // The export still has the earlier secrets, with which a failed restore is undone.
+        if let Some(copy) = restart.task().policy.archive()
+            && restart.restores().iter().any(|it| it.copy == *copy)
+        {
+            self.host.import_archive(copy).await?;
+        }
         let findings = self.complete_findings(&restart, binary, verdict.findings, reading.as_ref());
         let ended = self.end_verified(&restart, binary, reading, findings);
         Ok(ended.await?)

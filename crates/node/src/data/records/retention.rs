@@ -83,8 +83,8 @@ impl Records {
     /// Whether the copy may be the only source of some data, although nothing marks it as held or protected.
     fn may_be_irreplaceable(&self, copy: &CopyInfo) -> bool {
         match copy.kind {
-            // A conversion is derived from other files.
-            CopyKind::Converted => false,
+            // A conversion is derived from other files, and the operator has the archive.
+            CopyKind::Converted | CopyKind::Archive => false,
             // The restore of a `--back-up-data` copy discards all later writes. It saves the overwritten
             // files, and with them those writes, as a `Replaced` copy without a number.
             CopyKind::Replaced => copy.id.number().is_none(),

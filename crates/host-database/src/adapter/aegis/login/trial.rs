@@ -18,6 +18,10 @@ impl Aegis {
         self.login.needs_trial_administrator()
     }
 
+    pub fn has_login(&self) -> bool {
+        self.login.has_credentials()
+    }
+
     /// Makes a trial's server create an administrator in `scratch`, in case the configured login is
     /// missing or outdated. The configured one goes first, because a server whose vault names an
     /// administrator ignores the environment.

@@ -29,8 +29,9 @@ use crate::data::evidence::{Facts, Live, Situation, Stop, collapsed, filled_entr
 /// Returns what the planned `start` would lose of the other files. Also adds to `start` the restores of
 /// files that cannot stay as they are, and sets its `cleared_entries`.
 pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
-    // The restore of a `--back-up-data` copy replaces every file, and lists its own losses.
-    if facts.layout.storage != Storage::Directory || start.restores_backup {
+    // The restore of a `--back-up-data` copy or of an archive replaces every file, and lists its own losses.
+    let replaces_every_file = start.restores_backup || facts.task.policy.archive().is_some();
+    if facts.layout.storage != Storage::Directory || replaces_every_file {
         return Ok(Vec::new());
     }
     let binaries = [facts.writer, facts.task.target];
