@@ -21,6 +21,7 @@ const SOURCES: [&str; 8] = [
 ];
 /// The names of files that are not in `node.data_dir`.
 const ELSEWHERE: &str = "
+    .aegis-updates-archive.json manifest.json secrets.json shield.json
     .aegis-updates-copy.json .root.json breach_incidents.json consent.json database.credentials
     ecosystem.config.json graph_store.json kv_store.json process.json rbac.json rpc.sock
     settings.json snapshot.json targets.json users.json

@@ -3,6 +3,7 @@
 //! A backup never delays a plan, which may be repairing the node. It waits for the plan instead.
 
 use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::Kind;
 
 use crate::host_machine::{Ledger, Phase};
@@ -20,9 +21,15 @@ pub enum Claim {
 
 impl Claim {
     /// Returns the claim of the node's active plan. It also applies while the plan restarts another
-    /// node, because a backup may make this node's clients wait too.
+    /// node, because a backup may make this node's clients wait too. A plan that works on no node claims
+    /// none, because it may wait for days, as for its window.
     pub fn of_plan(plan: &Plan) -> Self {
+        use progress::Status::{RollingBack, Staging, Updating};
+        let mut nodes = plan.nodes.values();
+        let is_working =
+            nodes.any(|it| matches!(it.status, Staging | Updating { .. } | RollingBack { .. }));
         match (&plan.status, plan.kind) {
+            _ if !is_working => Self::None,
             (_, Kind::Drain) => Self::None,
             (Status::RollingBack, _) | (Status::InProgress, Kind::Rollback) => Self::Rollback,
             (Status::InProgress, _) => Self::Restart,

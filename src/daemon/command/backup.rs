@@ -91,6 +91,14 @@ pub(super) async fn back_up(args: &BackupArgs, globals: &Globals) -> Result<Exit
         }
     };
     print_backup(&backup, globals);
+    if !backup.caveats.unsaved.is_empty() {
+        let models = Vec::from_iter(backup.caveats.unsaved).join(", ");
+        let message = format!(
+            "the archive lacks the newest records of {models}, because the database fails to save them; \
+             see docs/guides/backups.md"
+        );
+        return Err(fail(Exit::NeedsOperator, message));
+    }
     Ok(Exit::Reached)
 }
 

@@ -164,11 +164,14 @@ pub(crate) fn typed_arguments() -> Vec<String> {
         .collect()
 }
 
-/// Two commands cannot select nodes, and the nodes of a hard fork must restart together.
+/// Three commands cannot select nodes, and the nodes of a hard fork must restart together.
 fn can_select_nodes(typed: &[String]) -> bool {
-    !typed
-        .iter()
-        .any(|it| matches!(it.as_str(), "continue" | "cutover" | "--hard-fork"))
+    !typed.iter().any(|it| {
+        matches!(
+            it.as_str(),
+            "continue" | "cutover" | "restore" | "--hard-fork"
+        )
+    })
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

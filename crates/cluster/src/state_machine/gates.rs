@@ -253,7 +253,8 @@ pub(crate) fn check_min_available(
 /// otherwise stop a database during an outage that it cannot see.
 ///
 /// Skipped nodes do not block, or skipping would have no effect. Unhealthy nodes of the plan do not
-/// block each other, because the update may be what repairs them.
+/// block each other, because the update may be what repairs them. No node blocks the restore of an
+/// unhealthy one from an archive, or two damaged nodes would wait for each other.
 fn check_other_nodes_healthy(
     state: &State,
     observed_health: &ObservedHealth<'_>,
@@ -261,6 +262,10 @@ fn check_other_nodes_healthy(
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
     let is_candidate_unhealthy = observed_health.is_unhealthy(&candidate.name);
+    let restores_archive = plan.data.as_ref().is_some_and(|it| it.archive().is_some());
+    if is_candidate_unhealthy && restores_archive {
+        return Ok(());
+    }
     let mut health_of = observed_health.sequential_lookup();
     for node in state.other_nodes_without_slot(&candidate.name) {
         let status = || plan.nodes.get(&node.name).map(|node| &node.status);

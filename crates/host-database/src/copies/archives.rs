@@ -3,8 +3,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_os::files::{self, Error, io_context};
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::unix_ms;
 use aegis_updates_model::data::copy::CopyId;
 
 use super::data_dir::{Copied, DataDir};
@@ -13,17 +15,19 @@ use super::store::{Manifest, Store};
 
 impl Store {
     /// Copies the data of a running database, in place of any copy with this ID. Returns the files that
-    /// changed during every attempt to copy them.
+    /// may be torn.
     pub fn save_live(&self, data: &DataDir, id: &CopyId) -> Result<Vec<PathBuf>, Error> {
         self.delete(id)?;
+        let began = now();
         self.with_scratch(|scratch| {
             let copied = data.copy_to(scratch)?;
             self.commit(data, scratch, id, &Manifest::of_archive(copied.bytes))?;
-            Ok(copied.torn)
+            Ok(copied.suspects(data, began))
         })
     }
 
-    /// Repeats `save_live` for these files or directories.
+    /// Repeats `save_live` for these files or directories. The copy must have a directory above each,
+    /// and not a link, which the database's user may have made.
     pub fn renew_live(
         &self,
         data: &DataDir,
@@ -31,16 +35,16 @@ impl Store {
         entries: &[PathBuf],
     ) -> Result<Vec<PathBuf>, Error> {
         let directory = self.files_of(id)?.directory;
+        let began = now();
         let mut copied = Copied::default();
         for entry in entries {
             let target = directory.join(entry);
-            let cleared = remove(&target).and_then(|()| fs::create_dir_all(files::parent(&target)));
-            cleared
+            remove(&target)
                 .map_err(io_context("replace", &target))
                 .and_then(|()| data.copy_entry(entry, &target, &mut copied))
                 .map_err(|error| self.named(error))?;
         }
-        Ok(copied.torn)
+        Ok(copied.suspects(data, began))
     }
 
     /// Makes the copy `id` from the files that `unpack` creates in an empty directory. `unpack` returns
@@ -64,4 +68,8 @@ impl Store {
         self.remove_scratch()?;
         saved.map(drop)
     }
+}
+
+fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms())
 }

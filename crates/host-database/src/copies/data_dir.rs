@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_host_os::files::{Error, io_context};
 use aegis_updates_host_os::{
@@ -48,6 +48,19 @@ pub struct Copied {
     /// A running database may have truncated these files in order to rewrite them.
     pub empty: Vec<PathBuf>,
     pub bytes: u64,
+}
+
+impl Copied {
+    /// Returns the files whose copy may be incomplete. The database truncates a file to rewrite it, so
+    /// those include an empty one that has been written since the copy `began`.
+    pub fn suspects(&self, data: &DataDir, began: SystemTime) -> Vec<PathBuf> {
+        let is_rewritten = |path: &&PathBuf| {
+            let live = data.inspect(path).ok().flatten();
+            live.is_some_and(|it| it.len() > 0 || it.modified().is_ok_and(|at| at > began))
+        };
+        let truncated = self.empty.iter().filter(is_rewritten);
+        truncated.chain(&self.torn).cloned().collect()
+    }
 }
 
 impl DataDir {

@@ -74,7 +74,8 @@ pub(crate) struct Attachment {
 impl Manifest {
     /// Returns the copy into which the archive is unpacked.
     pub fn copy(&self) -> CopyId {
-        CopyId::of_archive(self.created.as_millisecond().unsigned_abs())
+        let source = Digest::of(format!("{}/{}", self.cluster, self.node).as_bytes());
+        CopyId::of_archive(self.created.as_millisecond().unsigned_abs(), source)
     }
 
     pub(crate) fn has_secrets(&self) -> bool {
@@ -255,7 +256,12 @@ impl Archive {
             .entries()
             .map_err(Error::Damaged)?
         {
-            bytes += unpack_entry(entry.map_err(Error::Damaged)?, target)?;
+            let entry = entry.map_err(Error::Damaged)?;
+            // The disk's free space was checked for the manifest's size.
+            if entry.size() > self.manifest.bytes - bytes {
+                return Err(Error::Damaged(io::ErrorKind::FileTooLarge.into()));
+            }
+            bytes += unpack_entry(entry, target)?;
         }
         io::copy(&mut self.rest, &mut io::sink()).map_err(Error::Damaged)?;
         if bytes != self.manifest.bytes {

@@ -68,6 +68,8 @@ pub(crate) struct Snapshot {
 pub struct Caveats {
     /// The models that Aegis saves only periodically.
     pub lagging: BTreeSet<String>,
+    /// The models that Aegis fails to save. The archive has what it last saved of them.
+    pub unsaved: BTreeSet<String>,
     /// The tables that Aegis has saved under their earlier names.
     pub renamed_tables: BTreeSet<String>,
     pub have_clients_waited: bool,

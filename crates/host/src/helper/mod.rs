@@ -214,6 +214,9 @@ pub async fn execute(
             if !still_wanted() {
                 return Ok(());
             }
+            if matches!(job, FileJob::CopyLive(..)) {
+                tokio::spawn(exit_once_cancelled(path.to_owned()));
+            }
             encode(job.run(&location, adapter, still_wanted))
         }
     };
@@ -222,6 +225,15 @@ pub async fn execute(
         write_job_file(&path.with_extension("result"), result)?;
     }
     Ok(())
+}
+
+/// Ends a backup's copy at once, because a rollback may be waiting for the lock. The daemon deletes what
+/// has been copied.
+async fn exit_once_cancelled(job_file: PathBuf) {
+    while is_wanted(&job_file) {
+        tokio::time::sleep(trial::CANCEL_POLL_INTERVAL).await;
+    }
+    std::process::exit(0);
 }
 
 /// Encodes a job's result as JSON. If the encoding fails, returns `null`, which the daemon rejects as

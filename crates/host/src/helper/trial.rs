@@ -27,7 +27,7 @@ use super::timing::{Timing, time_copy};
 use super::{audit_log, conversion};
 
 /// How often a running trial checks whether it has been cancelled.
-const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The input of a trial: which data to copy, and which binaries to run on it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -121,14 +121,10 @@ pub(crate) async fn run(
     let mut outcome = outcome?;
 
     let model_files = adapter.model_files();
-    // A file whose copy may be incomplete is *torn*, and a binary that cannot read it is not at fault. The
-    // database truncates a file to rewrite it, so a file that was copied empty may be torn too.
-    let truncated = copied
-        .empty
+    // A binary that cannot read a torn file is not at fault.
+    outcome.torn = copied
+        .suspects(&data, copied_at)
         .iter()
-        .filter(|path| is_rewritten(&data, path, copied_at));
-    outcome.torn = truncated
-        .chain(&copied.torn)
         .map(|path| model_of(&model_files, path))
         .filter(|model| *model != OTHER_FILES)
         .map(str::to_owned)
@@ -191,14 +187,6 @@ async fn remove_scratch(store: &CopyStore) -> Result<(), DataError> {
         store.remove_scratch()?;
     }
     Ok(())
-}
-
-/// Whether a live file that was empty at `copied_at` has been written since.
-fn is_rewritten(data: &DataDir, path: &Path, copied_at: SystemTime) -> bool {
-    let Ok(Some(live)) = data.inspect(path) else {
-        return false;
-    };
-    live.len() > 0 || live.modified().is_ok_and(|at| at > copied_at)
 }
 
 /// Runs this program again in the namespaces, where it calls `trial_steps::run_isolated`, and

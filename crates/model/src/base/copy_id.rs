@@ -45,9 +45,10 @@ impl CopyId {
         Self("backup".to_owned())
     }
 
-    /// Names the copy into which `node restore` unpacks the archive that was made at this time.
-    pub fn of_archive(created_unix_ms: u64) -> Self {
-        Self(format!("archive-{created_unix_ms}"))
+    /// Names the copy into which `node restore` unpacks an archive. `source` identifies the archived node,
+    /// because the timers of several nodes can fire in the same millisecond.
+    pub fn of_archive(created_unix_ms: u64, source: Digest) -> Self {
+        Self(format!("archive-{created_unix_ms}-{}", source.short()))
     }
 
     pub fn is_archive(&self) -> bool {

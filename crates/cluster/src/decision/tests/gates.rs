@@ -8,8 +8,10 @@
 
 use std::sync::Arc;
 
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
+use aegis_updates_model::data::CopyId;
 use aegis_updates_model::fleet::view::{Host, Liveness};
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::progress::Status;
@@ -17,6 +19,7 @@ use aegis_updates_model::plans::spec::Kind;
 
 use super::fixture::{Fixture, name};
 use crate::state_machine::commands::{Change, Command, Purpose};
+use crate::state_machine::gates::{self, ObservedHealth};
 
 #[test]
 fn healthy_cluster_grants_first_follower_with_evidence() {
@@ -33,6 +36,29 @@ fn healthy_cluster_grants_first_follower_with_evidence() {
         health_by_node,
         [(&name(1), true), (&name(2), true), (&name(3), true)]
     );
+}
+
+#[test]
+fn unhealthy_node_is_restored_from_an_archive_although_another_is_unhealthy() {
+    let archive = CopyId::of_archive(1, Digest::of(b"node"));
+    for (copy, is_healthy, is_blocked) in [
+        (&archive, false, false),
+        (&archive, true, true),
+        (&CopyId::numbered(1), false, true),
+    ] {
+        let fixture = Fixture::with_nodes(3);
+        let (mut plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
+        plan.nodes.remove(&name(3));
+        plan.data.get_or_insert_default().restore_copy = Some(copy.clone());
+        let names = [name(1), name(2), name(3)];
+        let health = ObservedHealth::new(names.iter().zip([true, is_healthy, false]));
+        let blocked = gates::for_update(&fixture.state, &health, &plan, &node);
+        assert_eq!(
+            blocked.iter().any(|it| it.gate == Gate::Outsiders),
+            is_blocked,
+            "{copy}"
+        );
+    }
 }
 
 #[test]

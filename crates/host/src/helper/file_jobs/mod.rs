@@ -20,7 +20,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::other_files::OtherFiles;
+use aegis_updates_model::data::other_files::{OtherFiles, entry_of};
 use aegis_updates_model::data::trial::Files;
 use aegis_updates_node::data::procedure::backup::Due;
 use serde::{Deserialize, Serialize};
@@ -154,8 +154,9 @@ impl FileJob {
                 Due::Models(models) => {
                     let mut model_files = adapter.model_files();
                     model_files.retain(|model, _| models.contains(model));
-                    let paths = model_files.into_values().flatten().map(PathBuf::from);
-                    store()?.renew_live(&data, id, &Vec::from_iter(paths))?
+                    let paths = model_files.values().flatten();
+                    let entries = BTreeSet::from_iter(paths.map(|it| PathBuf::from(entry_of(it))));
+                    store()?.renew_live(&data, id, &Vec::from_iter(entries))?
                 }
             }),
             Self::ReadAttachment(copy) => {

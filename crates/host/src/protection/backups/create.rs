@@ -65,6 +65,10 @@ async fn back_up(protector: &Protector, connection: &mut Connection) -> Result<(
         why = protector.await_claim(Claim::Rollback) => return Err(why),
     };
     tracing::info!("backed up the node");
+    // An archive that is known to lack records must not silence the alert.
+    if !snapshot.caveats.unsaved.is_empty() {
+        return Ok(());
+    }
     let began = Some(snapshot.began_unix_ms);
     Ok(protector
         .update_record(|it| it.last_unix_ms = began)
@@ -89,6 +93,7 @@ async fn take_snapshot(protector: &Protector) -> Result<Snapshot, BackupError> {
             memory,
             caveats: Caveats {
                 lagging: proven.lagging,
+                unsaved: proven.unsaved,
                 renamed_tables: proven.renamed,
                 have_clients_waited: proven.have_clients_waited,
                 transit_keys,
@@ -136,8 +141,9 @@ pub(super) async fn clean_up(protector: &Protector) -> Result<(), DataError> {
     Ok(())
 }
 
-/// Needs no session, because no restart uses this copy.
+/// Ends an attempt. It needs no session, because no restart uses this copy.
 async fn delete_copy(protector: &Protector) -> Result<(), DataError> {
+    protector.fence.await_backup_replay().await;
     let site = &protector.site;
     let state = State::load(&site.helper).await?;
     let Some(location) = site.location_of(state.last_launch()) else {
@@ -173,7 +179,8 @@ impl BackupHost for Session<'_> {
         };
         let torn = torn?;
         let counted = timeout_at(deadline, self.count(Sampling::Once)).await;
-        fence.lower().await?;
+        drop(fence);
+        protector.fence.await_backup_replay().await;
         let reading = match counted {
             Ok(reading) => reading?,
             Err(_) => self.count(Sampling::Once).await?,

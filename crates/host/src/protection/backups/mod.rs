@@ -25,6 +25,8 @@ use crate::archive::protocol::{self, Connection, Request};
 
 const RECORD_FILE: &str = "backup.json";
 const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
+/// Longer than any election.
+const CONTACT_AGE_MAX: Duration = Duration::from_secs(30);
 /// The pause after a failure of the socket, as on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -64,7 +66,13 @@ impl Backups {
 
 impl Protector {
     fn claim(&self) -> Claim {
-        self.site.link.claim().max(*self.backups.work.locked())
+        let link = &self.site.link;
+        let work = *self.backups.work.locked();
+        // Without a quorum, the plan in this host's replica cannot proceed.
+        if link.contact_age() > CONTACT_AGE_MAX {
+            return work;
+        }
+        link.claim().max(work)
     }
 
     async fn await_no_claim(&self) {

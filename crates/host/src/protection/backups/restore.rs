@@ -152,7 +152,10 @@ impl Session<'_> {
         copy: &CopyId,
     ) -> Result<TrialOutcome, DataError> {
         let last_trial = &self.protector.backups.last_trial;
-        if let Some((_, outcome)) = last_trial.locked().as_ref().filter(|(it, _)| it == trial) {
+        // The comparison after the start needs a trial that runs after its count, to recognize expiry.
+        if !self.is_comparison
+            && let Some((_, outcome)) = last_trial.locked().as_ref().filter(|(it, _)| it == trial)
+        {
             return Ok(outcome.clone());
         }
         let attachment: Attachment = self.file_job(FileJob::ReadAttachment(copy.clone())).await?;

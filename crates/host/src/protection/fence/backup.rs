@@ -6,10 +6,11 @@
 use std::sync::atomic::Ordering;
 
 use aegis_updates_model::data::error::DataError;
+use tokio::time::{sleep, timeout};
 
 use super::FenceControl;
 use crate::helper::listener::{Control, ListenerSettings};
-use crate::protection::listener_start::{START_TIMEOUT, await_listener};
+use crate::protection::listener_start::{POLL_INTERVAL, START_TIMEOUT, await_listener};
 use crate::protection::standby::Measurement;
 use crate::protection::state_file::StateGuard;
 
@@ -42,12 +43,28 @@ impl FenceControl {
         }))
     }
 
+    /// Waits until the listener has replayed the peers' writes after a backup's hold. Until then, the
+    /// clients must keep waiting instead of being refused.
+    pub(in crate::protection) async fn await_backup_replay(&self) {
+        let control = self.site.control();
+        let replayed = async {
+            while control.is_released() && !control.is_finished() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        if self.is_held_for_backup.load(Ordering::Relaxed) {
+            let _ = timeout(START_TIMEOUT, replayed).await;
+            self.is_held_for_backup.store(false, Ordering::Relaxed);
+        }
+    }
+
     /// Ends a hold that a killed daemon has left. A restart's hold stays.
     pub(in crate::protection) async fn end_abandoned_hold(&self) -> Result<(), DataError> {
         let state = self.state_file.lock().await?;
-        let control = self.site.control();
-        if state.restart_coverage.is_none() && control.is_running() {
-            control.release()?;
+        if state.restart_coverage.is_none() {
+            self.is_held_for_backup.store(true, Ordering::Relaxed);
+            self.note_progress(true);
+            self.site.control().release()?;
         }
         Ok(())
     }
@@ -63,13 +80,6 @@ impl BackupFence<'_> {
         let is_held = |control: &Control| control.is_holding(true);
         await_listener(site, &self.settings, START_TIMEOUT, is_held).await
     }
-
-    /// Lets clients in, and waits until the peers' writes are replayed.
-    pub(in crate::protection) async fn lower(self) -> Result<(), DataError> {
-        let site = &self.fence.site;
-        site.control().release()?;
-        await_listener(site, &self.settings, START_TIMEOUT, Control::is_finished).await
-    }
 }
 
 impl Drop for BackupFence<'_> {
@@ -77,8 +87,5 @@ impl Drop for BackupFence<'_> {
         if let Err(why) = self.fence.site.control().release() {
             tracing::error!(%why, "cannot let clients in after a backup");
         }
-        self.fence
-            .is_held_for_backup
-            .store(false, Ordering::Relaxed);
     }
 }

@@ -81,6 +81,8 @@ pub enum Finding {
     /// The restart is over, but importing the exported secrets or settings has failed so far.
     #[error("what the restart forgot is not imported yet, and the daemon keeps trying: {0}")]
     NotImported(DataError),
+    #[error("the node has the archive's files, but may lack its secrets; repeat `node restore`")]
+    ArchiveNotImported,
     /// The database refused to export the shield's settings just before the restart.
     #[error("{SETTINGS} could not be exported, so the restart may lose them: {0}")]
     SettingsNotExported(DataError),

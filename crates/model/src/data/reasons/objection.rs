@@ -92,8 +92,8 @@ pub enum Objection {
     UnreadableCopy { copy: CopyId, losses: Vec<Loss> },
     /// The daemon could neither verify the restored database nor import its secrets.
     #[error(
-        "the archive's users refuse the daemon's login. Put an administrator's login from the time of the \
-         backup in `database.credentials_file`, and try again"
+        "the archive's users refuse the daemon's login. Use an administrator's login from the time of the \
+         backup, both in the running database and in `database.credentials_file`, and try again"
     )]
     ArchiveRefusesLogin,
     /// The restarted database lacks data.

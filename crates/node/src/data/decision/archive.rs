@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::data::{
-    Amount, CopyId, Files, Loss, Objection, Reading, Restore, Start, does_not_start,
+    Amount, CopyId, Files, Loss, Objection, Read, Reading, Restore, Start, does_not_start,
 };
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
 
 use super::proposal::{Proposal, keep_files};
-use crate::data::evidence::{Facts, Question, Stop, filled_entries};
+use crate::data::evidence::{Facts, Live, Question, Stop, filled_entries};
 
 /// Proposes the restore from `copy`, or refuses one that cannot work.
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
@@ -22,8 +22,7 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     if !replaced.iter().all(|model| facts.consent_covers(model)) {
         return Ok(keep_files(losses));
     }
-    let expected = facts.ask_what_target_reads(&Files::Copy(copy.clone()))?;
-    let expected = expected.map_err(does_not_start)?;
+    let expected = ask_to_read(facts, &Files::Copy(copy.clone()))?.map_err(does_not_start)?;
     if expected.run.as_ref().is_some_and(|it| it.refuses_login) {
         return Err(Objection::ArchiveRefusesLogin.into());
     }
@@ -36,21 +35,41 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     Ok(Proposal { losses, start })
 }
 
+/// Asks for a trial, which this restore cannot skip.
+fn ask_to_read<'a>(facts: &'a Facts, files: &Files) -> Result<Read<'a>, Stop> {
+    match facts.ask_what_target_reads(files) {
+        Err(Stop::Objection(Objection::NotRehearsed(why))) => Err(Objection::Failed(why).into()),
+        answer => answer,
+    }
+}
+
 /// Returns the losses in the models that have no files. The archive's secrets overwrite those with the
 /// same names, so the export of the live secrets does not preserve them.
+///
+/// A database that cannot be counted may have secrets in its memory, its files or an export. Once the
+/// restart has stopped it, the count from before that stop applies.
 pub(super) fn replaced_secrets(facts: &Facts) -> Vec<Loss> {
+    let before_stop = facts.earlier.as_ref().filter(|_| !facts.is_rehearsal());
+    let live = facts.counted().or(before_stop);
     let mut models = facts.layout.in_memory.clone();
-    models.retain(|model| facts.counted().is_some_and(|it| it.has_records(model)));
+    models.retain(|model| live.is_none_or(|it| it.has_records(model)));
     Loss::of_each(&models, &Amount::Replaced)
 }
 
 /// Returns the stored models that may have records now. Without a count, those are all whose files differ
-/// from the archive's.
+/// from the archive's, except the ones that a trial shows to be empty.
 fn replaced_models(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
     let mut models = match facts.counted() {
-        Some(live) => &filled_models(live) & &facts.layout.restorable,
-        None => &facts.ask_what_changed_since(copy)? & &facts.layout.restorable,
+        Some(live) => filled_models(live),
+        None => facts.ask_what_changed_since(copy)?,
     };
+    models.retain(|model| facts.layout.restorable.contains(model));
+    if facts.live == Live::Stopped
+        && !models.iter().all(|model| facts.consent_covers(model))
+        && let Ok(stored) = ask_to_read(facts, &facts.files())?
+    {
+        models = &models & &filled_models(stored);
+    }
     let files = facts.files();
     let Some(listing) = facts.answers.other_files.get(&files) else {
         return Err(Stop::Ask(Question::OtherFiles(files)));
@@ -70,7 +89,13 @@ pub fn filled_models(live: &Reading) -> BTreeSet<String> {
         has_old_records || live.total_with_expiring(model) > Some(0)
     };
     let filled = live.models.keys().filter(may_have_records).cloned();
-    filled.chain(live.uncounted()).collect()
+    // A damaged file may hold records that an operator can recover.
+    let damaged = live
+        .unread_files
+        .iter()
+        .filter(|(_, files)| !files.is_empty());
+    let damaged = damaged.map(|(model, _)| model.clone());
+    filled.chain(damaged).chain(live.uncounted()).collect()
 }
 
 #[cfg(test)]
@@ -81,13 +106,12 @@ mod tests {
 
     use super::*;
     use crate::data::decision::decide;
-    use crate::data::evidence::Live;
     use crate::data::evidence::facts::tests::stopped_node;
 
     /// Decides the restore of an archive from which the binary reads `in_archive`.
     fn restore(live: &str, accepted: &str, in_archive: Reading) -> Result<Start, Objection> {
         let names = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-        let id = CopyId::of_archive(1);
+        let id = CopyId::of_archive(1, Digest::of(b"node"));
         let mut facts = stopped_node(Digest::of(b"binary"));
         facts.layout.storage = Storage::Directory;
         facts.layout.restorable = names("keys sql");

@@ -2,14 +2,34 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::data::{Amount, Loss, Reading, merge};
+use aegis_updates_model::data::reading::Count;
+use aegis_updates_model::data::{Loss, Reading, merge};
 use aegis_updates_model::plans::data_policy::SQL;
+
+/// Lowers the `expected` counts to those of a `later` count of the live database, because a copy need not
+/// have the records that clients have deleted. A model that `later` failed to count stays as it is.
+pub(crate) fn forget_deleted(expected: &mut Reading, later: &Reading) {
+    for (model, count) in &mut expected.models {
+        if let (Count::Exact(items), Some(remaining)) = (count, later.items(model)) {
+            items.retain(|item, _| remaining.contains_key(item));
+            for (item, count) in items {
+                *count = remaining[item].min(*count);
+            }
+        }
+    }
+    for (model, state) in &mut expected.states {
+        let remaining = later.states.get(model).and_then(|it| it.expiring);
+        state
+            .expiring
+            .take_if(|_| remaining.is_some_and(|it| it.count == 0));
+    }
+}
 
 /// The counts around one copy.
 pub(crate) struct Counts<'a> {
-    /// The live database, before the first attempt to copy it.
+    /// The live database before the first attempt to copy it, without the records deleted since.
     pub before: &'a Reading,
-    /// The live database after the copy. Clients may have deleted records in between.
+    /// The live database's latest count.
     pub after: &'a Reading,
     /// What the node's binary has read from the copy.
     pub copy: &'a Reading,
@@ -17,21 +37,21 @@ pub(crate) struct Counts<'a> {
 
 impl Counts<'_> {
     /// Returns what the copy lacks. The models in `in_memory` have no files, and are exported instead.
+    /// Those that the database fails to save cannot be in any copy.
     pub(crate) fn shortfall(&self, in_memory: &BTreeSet<String>) -> Vec<Loss> {
-        let stored = self.before.only(|model| !in_memory.contains(model));
-        let mut lacking = stored.only(|model| !self.may_lag(model));
-        lacking.retain(|model, item, count| {
-            let remaining = self.after.items(model).map(|it| it.get(item).copied());
-            let expected = remaining.map_or(count, |it| count.min(it.unwrap_or(0)));
-            self.copy.count(model, item).unwrap_or(0) < expected
-        });
-        let renamed = self.renamed_tables();
-        lacking.retain(|model, item, _| model != SQL || !renamed.contains(item));
-
-        let mut losses = Loss::of_each(&self.before.unsaved, &Amount::Unsaved);
-        losses = merge(losses, self.before.unread_by(self.copy));
-        losses = merge(losses, stored.hidden_by(self.copy));
-        merge(losses, lacking.losses(self.copy))
+        let is_saved =
+            |model: &str| !in_memory.contains(model) && !self.before.unsaved.contains(model);
+        let stored = self.before.only(is_saved);
+        let mut current = stored.only(|model| !self.may_lag(model));
+        if let Some(Count::Exact(tables)) = current.models.get_mut(SQL) {
+            let renamed = self.renamed_tables();
+            tables.retain(|table, _| !renamed.contains(table));
+        }
+        let losses = merge(
+            self.before.unread_by(self.copy),
+            stored.hidden_by(self.copy),
+        );
+        merge(losses, current.losses(self.copy))
     }
 
     /// Whether the copy may lack the model's newest records, because the database saves it periodically.
@@ -67,11 +87,14 @@ impl Counts<'_> {
 #[cfg(test)]
 mod tests {
     use aegis_updates_model::data::DataError;
-    use aegis_updates_model::data::reading::{Count, reading};
+    use aegis_updates_model::data::reading::{Expiring, reading};
 
     use super::*;
 
     fn shortfall(before: &Reading, after: &Reading, copy: &Reading) -> String {
+        let mut before = before.clone();
+        forget_deleted(&mut before, after);
+        let before = &before;
         let counts = Counts {
             before,
             after,
@@ -87,7 +110,7 @@ mod tests {
             ("keys=5", "keys=9", "keys=7", ""),
             ("keys=5", "keys=9", "keys=4", "keys: 1 of 5"),
             ("keys=5", "keys=2", "keys=3", ""),
-            ("keys=5", "keys=2", "keys=1", "keys: 4 of 5"),
+            ("keys=5", "keys=2", "keys=1", "keys: 1 of 2"),
             ("keys=5 vault=3", "keys=5 vault=3", "keys=5 vault=0", ""),
             (
                 "timeseries/cpu=9",
@@ -100,7 +123,7 @@ mod tests {
                 "sql/a=1 sql/b=1",
                 "sql/a=9 sql/b=1",
                 "sql/a=9",
-                "sql: 1 of 1 (b)",
+                "sql: 1 of 2 (b)",
             ),
             ("sql/new=3", "sql/new=3", "sql/old=3", ""),
             ("sql/new=3", "sql/new=3", "sql/old=2", "sql: 3 of 3 (new)"),
@@ -133,16 +156,31 @@ mod tests {
     }
 
     #[test]
-    fn unread_file_or_failing_save_is_a_shortfall_whatever_the_counts() {
+    fn unread_file_is_a_shortfall_whatever_the_counts() {
         let live = reading("keys=0");
         let mut torn = live.clone();
         let files = BTreeSet::from(["kv_store.json".to_owned()]);
         torn.unread_files.insert("keys".to_owned(), files);
         assert_eq!(shortfall(&live, &live, &torn), "keys: all in kv_store.json");
-        let mut failing = live.clone();
-        failing.unsaved.insert("timeseries".to_owned());
-        assert!(
-            shortfall(&failing, &live, &live).starts_with("timeseries: the database has failed")
-        );
+    }
+
+    #[test]
+    fn copy_needs_the_keys_with_a_ttl_unless_they_are_gone() {
+        let sessions = |count| {
+            let mut reading = reading("keys=0");
+            reading
+                .states
+                .entry("keys".to_owned())
+                .or_default()
+                .expiring = Some(Expiring {
+                count,
+                last_expiry_unix_ms: 600_000,
+                counted_unix_ms: 0,
+            });
+            reading
+        };
+        let found = shortfall(&sessions(4), &sessions(4), &sessions(0));
+        assert_eq!(found, "keys: 4 of 4 (all that have a TTL)");
+        assert_eq!(shortfall(&sessions(4), &sessions(0), &sessions(0)), "");
     }
 }

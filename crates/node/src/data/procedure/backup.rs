@@ -2,7 +2,7 @@
 //! Neither changes the live files or the stored `Records`.
 //!
 //! A backup counts the live database, copies its files while it serves, and runs the node's binary on that
-//! copy. If a file was torn or records are missing, it copies those files again. The last attempt makes clients wait.
+//! copy. If a file was torn or records are missing, it copies those files again. The last attempts make clients wait.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,10 +20,12 @@ use super::questions::{answer, run_trial};
 use super::step::Step;
 use crate::data::decision::decide;
 use crate::data::evidence::Stage;
-use crate::data::evidence::backup::Counts;
+use crate::data::evidence::backup::{Counts, forget_deleted};
 
 /// How often a file is copied while clients write. Each of these attempts reads it several times.
 const OPEN_ATTEMPTS: usize = 3;
+/// How often clients may have to wait for a copy after that.
+const FENCED_ATTEMPTS: usize = 3;
 /// The copy, and the scratch copy of its trial.
 const COPIES_NEEDED: u64 = 2;
 /// How long the binary may take to load a copy. Nothing waits for it, and it has a low priority.
@@ -37,6 +39,17 @@ pub enum Due {
     Files(Vec<PathBuf>),
     /// The files of the models that lack records.
     Models(BTreeSet<String>),
+}
+
+impl Due {
+    /// Whether copying `self` is known to copy all of `other`.
+    fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Everything, _) => true,
+            (Self::Models(models), Self::Models(others)) => models.is_superset(others),
+            (Self::Files(_) | Self::Models(_), _) => false,
+        }
+    }
 }
 
 /// What a backup needs from a host, in addition to the operations of a restart.
@@ -61,6 +74,8 @@ pub struct Proven {
     pub reading: Reading,
     /// The models that the database saves only periodically.
     pub lagging: BTreeSet<String>,
+    /// The models that the database fails to save, whose newest records the copy therefore lacks.
+    pub unsaved: BTreeSet<String>,
     /// The tables that the copy has under the names from before an `ALTER TABLE`.
     pub renamed: BTreeSet<String>,
     pub have_clients_waited: bool,
@@ -107,27 +122,34 @@ pub async fn copy_for_backup(
         before,
     };
     let mut due = Due::Everything;
-    let mut attempts = 0;
-    let why = loop {
-        attempts += 1;
-        let torn = backup.host.copy_live(id, &due).await?;
-        let why = match backup.prove(torn, None).await {
+    let mut torn = backup.host.copy_live(id, &due).await?;
+    let mut fenced = None;
+    let mut attempts = 1;
+    loop {
+        let was_fenced = fenced.is_some();
+        let why = match backup.prove(torn, fenced).await {
             Ok(proven) => return Ok(proven),
             Err(why) => why,
         };
-        due = match &why {
+        let next = match &why {
             BackupError::Torn(files) => Due::Files(files.clone()),
             BackupError::NotSaved(losses) => Due::Models(models_of(losses)),
             BackupError::DoesNotStart(_) => Due::Everything,
             _ => return Err(why),
         };
-        if attempts == OPEN_ATTEMPTS {
-            break why;
+        // Clients wait again only for files that were last copied while they could write.
+        if (was_fenced && due.covers(&next)) || attempts == OPEN_ATTEMPTS + FENCED_ATTEMPTS {
+            return Err(why);
         }
-    };
-    match backup.host.copy_fenced(id, &due).await? {
-        Some((torn, after)) => backup.prove(torn, Some(after)).await,
-        None => Err(BackupError::CannotWait(Box::new(why))),
+        due = next;
+        (torn, fenced) = if attempts < OPEN_ATTEMPTS {
+            (backup.host.copy_live(id, &due).await?, None)
+        } else {
+            let copied = backup.host.copy_fenced(id, &due).await?;
+            let (torn, after) = copied.ok_or_else(|| BackupError::CannotWait(Box::new(why)))?;
+            (torn, Some(after))
+        };
+        attempts += 1;
     }
 }
 
@@ -155,19 +177,20 @@ impl<H: DataHost> Backup<'_, H> {
         let copy = copy.map_err(|why| BackupError::DoesNotStart(why.to_owned()))?;
 
         let in_memory = self.host.layout().in_memory;
-        let before = &self.before;
         let have_clients_waited = fenced.is_some();
         let unchanged = Counts {
-            before,
-            after: before,
+            before: &self.before,
+            after: &self.before,
             copy,
         };
         let after = match fenced {
             Some(after) => after,
             // Counting again can only excuse records, so a complete copy needs no second count.
-            None if unchanged.shortfall(&in_memory).is_empty() => before.clone(),
+            None if unchanged.shortfall(&in_memory).is_empty() => self.before.clone(),
             None => self.host.count(Sampling::Once).await?,
         };
+        forget_deleted(&mut self.before, &after);
+        let before = &self.before;
         let counts = Counts {
             before,
             after: &after,
@@ -182,6 +205,7 @@ impl<H: DataHost> Backup<'_, H> {
         Ok(Proven {
             reading: copy.clone(),
             lagging: before.models.keys().filter(saves_late).cloned().collect(),
+            unsaved: before.unsaved.clone(),
             renamed: counts.renamed_tables(),
             have_clients_waited,
         })

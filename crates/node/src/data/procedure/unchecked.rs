@@ -60,6 +60,7 @@ impl<H: DataHost> Step<'_, H> {
         // A rollback to another binary or onto changed files may have lost records unnoticed.
         let may_have_lost_records = task.is_rollback && !is_back_on_own_files;
         let origin_copy = restart.origin().copy.clone();
+        let lacks_archived_secrets = restart.restored_archive().is_some();
         let failing_for_ms = self.records.record_unchecked(now_ms)?;
         if failing_for_ms < retry_ms {
             self.store().await?;
@@ -73,6 +74,9 @@ impl<H: DataHost> Step<'_, H> {
         // Keep the copy from before the restart, so that an operator can recover such records.
         if may_have_lost_records && let Some((copy, _fence)) = origin_copy {
             self.records.retain_replaced(&copy, now_ms);
+        }
+        if lacks_archived_secrets {
+            self.records.add_finding(Finding::ArchiveNotImported);
         }
         self.records.add_finding(Finding::NotCompared(why.clone()));
         let findings = self.records.end_restart(binary);

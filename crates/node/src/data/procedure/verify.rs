@@ -102,12 +102,7 @@ impl<H: DataHost> Step<'_, H> {
         if !verdict.missing.is_empty() {
             return Err(self.keep_out_of_rotation(binary, verdict.missing).await?);
         }
-        // The export still has the earlier secrets, with which a failed restore is undone.
-        if let Some(copy) = restart.task().policy.archive()
-            && restart.restores().iter().any(|it| it.copy == *copy)
-        {
-            self.host.import_archive(copy).await?;
-        }
+        self.import_archive(&restart).await?;
         let findings = self.complete_findings(&restart, binary, verdict.findings, reading.as_ref());
         let ended = self.end_verified(&restart, binary, reading, findings);
         Ok(ended.await?)
@@ -189,6 +184,27 @@ impl<H: DataHost> Step<'_, H> {
         }
         let amount = Amount::NotServed { total, why };
         Ok(Loss::of_each(&required_models, &amount))
+    }
+
+    /// Imports the secrets of an archive whose files the restart has restored. Until that has succeeded, the
+    /// export keeps the earlier secrets for a rollback. It is then renewed, or a crash would bring them back.
+    async fn import_archive(&mut self, restart: &Restart) -> Result<(), DataError> {
+        let Some(copy) = restart.restored_archive() else {
+            return Ok(());
+        };
+        self.host.import_archive(copy).await?;
+        let fence = self.host.fence();
+        let memory = self.host.memory().await?;
+        match self.host.export(self.records.carry().export_mode()).await {
+            Ok(exported) => self
+                .records
+                .carry_mut()
+                .record_export(&exported, memory, fence),
+            Err(why) if why.is_interruption() => return Err(why),
+            // This host exports nothing.
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     /// Compares the record counts of the models, and then the files that belong to no model.

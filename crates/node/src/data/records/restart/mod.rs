@@ -222,6 +222,12 @@ impl Restart {
         }
     }
 
+    /// Returns the unpacked archive from which the live files come, if any.
+    pub(crate) fn restored_archive(&self) -> Option<&CopyId> {
+        let mut copies = self.restores().iter().map(|it| &it.copy);
+        copies.rfind(|it| it.is_archive())
+    }
+
     pub(crate) fn unfinished(&self) -> &[Restore] {
         match self.files() {
             Some(Unverified { unfinished, .. }) => unfinished,
