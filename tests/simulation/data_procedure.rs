@@ -1,5 +1,6 @@
 //! Runs the data checks step by step on one model host, for cases that need an exact sequence.
 
+mod backups;
 mod expiry;
 mod lossless;
 mod memory;

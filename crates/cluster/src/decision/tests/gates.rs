@@ -46,7 +46,7 @@ fn unhealthy_node_is_restored_from_an_archive_although_another_is_unhealthy() {
         (&archive, true, true),
         (&CopyId::numbered(1), false, true),
     ] {
-        let fixture = Fixture::with_nodes(3);
+        let mut fixture = Fixture::with_nodes(3);
         let (mut plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
         plan.nodes.remove(&name(3));
         plan.data.get_or_insert_default().restore_copy = Some(copy.clone());

@@ -102,7 +102,9 @@ impl<H: DataHost> Step<'_, H> {
         if !verdict.missing.is_empty() {
             return Err(self.keep_out_of_rotation(binary, verdict.missing).await?);
         }
-        self.import_archive(&restart).await?;
+        if let Some(copy) = restart.restored_archive() {
+            self.host.import_archive(copy).await?;
+        }
         let findings = self.complete_findings(&restart, binary, verdict.findings, reading.as_ref());
         let ended = self.end_verified(&restart, binary, reading, findings);
         Ok(ended.await?)
@@ -186,25 +188,16 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Loss::of_each(&required_models, &amount))
     }
 
-    /// Imports the secrets of an archive whose files the restart has restored. Until that has succeeded, the
-    /// export keeps the earlier secrets for a rollback. It is then renewed, or a crash would bring them back.
-    async fn import_archive(&mut self, restart: &Restart) -> Result<(), DataError> {
-        let Some(copy) = restart.restored_archive() else {
-            return Ok(());
-        };
-        self.host.import_archive(copy).await?;
+    /// Exports the secrets that an archive has brought, or a crash in this plan would bring back the earlier
+    /// ones. A rollback needs those until the restart has ended. If this fails, the run monitor repeats it.
+    async fn export_restored_secrets(&mut self) -> Result<(), DataError> {
         let fence = self.host.fence();
         let memory = self.host.memory().await?;
-        match self.host.export(self.records.carry().export_mode()).await {
-            Ok(exported) => self
-                .records
-                .carry_mut()
-                .record_export(&exported, memory, fence),
-            Err(why) if why.is_interruption() => return Err(why),
-            // This host exports nothing.
-            Err(_) => {}
-        }
-        Ok(())
+        let exported = self.host.export(self.records.carry().export_mode()).await?;
+        self.records
+            .carry_mut()
+            .record_export(&exported, memory, fence);
+        self.store().await
     }
 
     /// Compares the record counts of the models, and then the files that belong to no model.
@@ -286,6 +279,9 @@ impl<H: DataHost> Step<'_, H> {
         // Store the end of the restart before any copy is deleted. Until then, the stored restart refers
         // to them.
         self.store().await?;
+        if restart.restored_archive().is_some() {
+            let _ = self.export_restored_secrets().await;
+        }
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
         if self.host.layout().storage == Storage::Directory {
             let _ = self.expire_unusable(restart, binary).await;

@@ -23,6 +23,7 @@ use aegis_updates_node::data::host::{DataHost, Process, Sampling};
 use aegis_updates_node::data::records::Records;
 
 use super::audit::StepFacts;
+use super::backup::Backups;
 use super::config::DataConfig;
 use super::database::{
     CONVERTED_MODEL, Content, Directory, FILES, File, Rows, SERIES, STORED_MODELS, VAULT, Write,
@@ -85,6 +86,7 @@ pub struct Data {
     pub step: StepFacts,
     pub promises: Promises,
     pub settings: HostSettings,
+    pub backups: Backups,
 }
 
 #[derive(Debug, Clone)]
@@ -205,7 +207,7 @@ impl ModelHost<'_> {
     }
 
     /// Like `operate`, for an operation that needs disk space.
-    fn allocate(&mut self) -> Result<(), DataError> {
+    pub(super) fn allocate(&mut self) -> Result<(), DataError> {
         self.operate()?;
         if self.now_ms < self.host.data.disk_full_until_ms {
             let detail = "no space left on device".to_owned();
@@ -417,6 +419,16 @@ impl DataHost for ModelHost<'_> {
         }
         let secrets = self.host.data.export.len() as u64;
         Ok(Export { secrets, ..parts })
+    }
+
+    async fn import_archive(&mut self, copy: &CopyId) -> Result<(), DataError> {
+        for (key, value) in self.copy(copy)?.acknowledged[VAULT].clone() {
+            self.count_once()?;
+            let data = &mut self.host.data;
+            data.memory.entry(VAULT).or_default().insert(key, value);
+            data.touch_vault();
+        }
+        Ok(())
     }
 
     async fn delete_export(&mut self) -> Result<(), DataError> {

@@ -2,6 +2,7 @@
 //!
 //! - `database` models the files, what each release does to them, and the clients.
 //! - `host` gives the product's `data::procedure` its facts and operations, and makes them fail.
+//! - `backup` copies the files of a running database, and damages some of those copies.
 //! - `rules` checks R1 to R6 of `docs/internals/invariants.md` against what clients were told.
 //! - `quirks` models what makes the counts of a healthy database differ from its files.
 //! - `other_files` models the files that no count shows.
@@ -9,6 +10,7 @@
 //! - `config` draws the releases and the circumstances of a run.
 
 pub mod audit;
+pub mod backup;
 pub mod config;
 pub mod database;
 pub mod host;
