@@ -15,6 +15,7 @@ mod timeouts;
 
 mod restart;
 
+mod claims;
 mod crash_loop;
 
 mod verify;
