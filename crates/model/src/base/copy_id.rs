@@ -40,6 +40,21 @@ impl CopyId {
         Self(format!("replaced-{self}"))
     }
 
+    /// Names the copy from which `node backup` writes its archive.
+    pub fn of_backup() -> Self {
+        Self("backup".to_owned())
+    }
+
+    /// Names the copy into which `node restore` unpacks an archive. `source` identifies the archived node,
+    /// because the timers of several nodes can fire in the same millisecond.
+    pub fn of_archive(created_unix_ms: u64, source: Digest) -> Self {
+        Self(format!("archive-{created_unix_ms}-{}", source.short()))
+    }
+
+    pub fn is_archive(&self) -> bool {
+        self.0.starts_with("archive-")
+    }
+
     pub fn is_converted(&self) -> bool {
         self.0.starts_with("converted-")
     }
