@@ -185,13 +185,13 @@ pub(super) async fn restore(args: RestoreArgs, mut globals: Globals) -> Result<E
         return Err(fail(Exit::Unavailable, message));
     };
     begun.map_err(failed)?;
-    note!("unpacking the archive, and starting the installed binary on it");
-    if let Err(error) = connection.unpack(archive).await {
+    let announce = || note!("unpacking the archive, and starting the installed binary on it");
+    if let Err(error) = connection.unpack(archive, announce).await {
         let exit = report("nothing was restored", &error);
         if let Error::Refused(why) = &error
             && let BackupError::Refused(Objection::DoesNotStart { .. }) = **why
         {
-            advise_roll(&node, &manifest).await;
+            advise_roll(&node, &manifest, &args).await;
         }
         return Err(exit);
     }
@@ -219,7 +219,7 @@ pub(super) async fn restore(args: RestoreArgs, mut globals: Globals) -> Result<E
 }
 
 /// Prints the `roll` that installs the archive's own binary, unless the node runs that already.
-async fn advise_roll(node: &Node, manifest: &Manifest) {
+async fn advise_roll(node: &Node, manifest: &Manifest, args: &RestoreArgs) {
     let name = node.name();
     let Some(version) = &manifest.version else {
         return;
@@ -236,9 +236,14 @@ async fn advise_roll(node: &Node, manifest: &Manifest) {
         .and_then(|it| it.version)
         .is_some_and(|it| is_below(version, &it));
     let downgrade = if is_older { " --allow-downgrade" } else { "" };
+    let downtime = if args.allows_downtime() {
+        " --allow-downtime"
+    } else {
+        ""
+    };
     note!(
         "  help: install the binary that wrote the archive (SHA-256 {}), and repeat this command:\n    \
-         aegis-updates roll {} --file BINARY --nodes {name}{downgrade}",
+         aegis-updates roll {} --file BINARY --nodes {name}{downgrade}{downtime}",
         manifest.sha256,
         shell_quote(version),
     );

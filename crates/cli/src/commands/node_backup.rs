@@ -54,6 +54,10 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
+    pub const fn allows_downtime(&self) -> bool {
+        self.strategy.allow_downtime
+    }
+
     /// Runs the restart that restores `copy` on `node`. `description` begins the confirmation prompt.
     /// Deletes the copy if no plan was started.
     pub async fn run_plan(

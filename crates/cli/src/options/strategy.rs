@@ -63,7 +63,7 @@ pub(crate) struct StrategyArgs {
     ///
     /// A single-node cluster needs this flag.
     #[arg(long)]
-    allow_downtime: bool,
+    pub(crate) allow_downtime: bool,
     /// Proceed even if the settings or binary changed outside aegis-updates
     ///
     /// The restart applies edits of the unit or the ecosystem file. A rollback keeps these edits.

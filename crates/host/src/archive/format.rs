@@ -181,7 +181,8 @@ pub(super) fn write(
     memory: &Memory,
     data: &Listing,
 ) -> io::Result<()> {
-    let encrypted = encryptor.wrap_output(output)?;
+    // age hides the cause of an error in writing its header, so the buffer takes the header.
+    let encrypted = encryptor.wrap_output(BufWriter::new(output))?;
     let mut tar = tar::Builder::new(BufWriter::with_capacity(BUFFER_BYTES, encrypted));
     // `Archive::unpack` accepts only regular files.
     tar.sparse(false);

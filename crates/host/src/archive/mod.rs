@@ -157,9 +157,10 @@ impl Connection {
     }
 
     /// Unpacks the archive into the copy `Manifest::copy`, after `begin_restore`. Fails unless a restart
-    /// can restore that copy, and then leaves none.
-    pub async fn unpack(mut self, archive: Archive) -> Result<(), Error> {
+    /// can restore that copy, and then leaves none. Calls `announce` once the daemon has accepted the manifest.
+    pub async fn unpack(mut self, archive: Archive, announce: impl FnOnce()) -> Result<(), Error> {
         let target: Target = self.response().await?;
+        announce();
         self.run_unless_cancelled(move || unpack(archive, target))
             .await?;
         self.finish().await

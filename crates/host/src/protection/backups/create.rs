@@ -29,9 +29,7 @@ pub(super) async fn run(protector: &Protector, connection: &mut Connection) {
     if let Err(why) = &result {
         tracing::warn!(%why, "a backup has failed");
     }
-    if let Err(why) = clean_up(protector).await {
-        tracing::warn!(%why, "cannot delete the copy of a backup");
-    }
+    clean_up(protector).await;
     let _ = connection.send(&result).await;
 }
 
@@ -131,14 +129,18 @@ async fn read_memory(aegis: &Aegis) -> Result<(Memory, u64), DataError> {
     Ok((Memory { secrets, shield }, status.transit_key_count))
 }
 
-pub(super) async fn clean_up(protector: &Protector) -> Result<(), DataError> {
-    if protector.backups.is_unfinished() {
-        delete_copy(protector).await?;
-        protector
-            .update_record(|it| it.is_unfinished = false)
-            .await?;
+/// Deletes a backup's copy and a partly unpacked archive, if a command may have left either.
+pub(super) async fn clean_up(protector: &Protector) {
+    if !protector.backups.is_unfinished() {
+        return;
     }
-    Ok(())
+    let deleted = async {
+        delete_copy(protector).await?;
+        protector.update_record(|it| it.is_unfinished = false).await
+    };
+    if let Err(why) = deleted.await {
+        tracing::warn!(%why, "cannot delete the copy of a backup");
+    }
 }
 
 /// Ends an attempt. It needs no session, because no restart uses this copy.

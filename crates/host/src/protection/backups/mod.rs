@@ -46,7 +46,7 @@ pub(crate) struct Backups {
 struct Record {
     /// When the last successful backup began.
     last_unix_ms: Option<u64>,
-    /// A backup may have left its copy, or its hold on the clients.
+    /// A command may have left its copy, or its hold on the clients.
     is_unfinished: bool,
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn serve(protector: &Protector) {
     }
 }
 
-/// Reads the record, and cleans up if the previous daemon exited during a backup.
+/// Reads the record, and cleans up if the previous daemon exited during a command.
 async fn recover(protector: &Protector) -> Result<(), DataError> {
     let path = protector.site.helper.directory.join(RECORD_FILE);
     let record: Option<Record> = run_blocking(move || json_file::read(&path)).await?;
@@ -129,7 +129,7 @@ async fn recover(protector: &Protector) -> Result<(), DataError> {
     *protector.backups.record.locked() = record;
     if record.is_unfinished {
         protector.fence.end_abandoned_hold().await?;
-        create::clean_up(protector).await?;
+        create::clean_up(protector).await;
     }
     Ok(())
 }

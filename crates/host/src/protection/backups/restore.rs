@@ -13,6 +13,7 @@ use aegis_updates_node::data::filled_models;
 use aegis_updates_node::data::host::{DataHost as _, Sampling};
 use aegis_updates_node::data::procedure::backup::check_restore;
 
+use super::create::clean_up;
 use crate::archive::format::{Attachment, Memory};
 use crate::archive::protocol::{Begun, Connection, RestoreRequest, Target, Written};
 use crate::helper::Job;
@@ -40,12 +41,14 @@ pub(super) async fn run(
             if checked.is_err() {
                 // The command may hold the lock on the copies until it has this response.
                 let _ = connection.send(&checked).await;
-                return discard(protector, location, copy).await;
+                discard(protector, location, copy).await;
+                return clean_up(protector).await;
             }
             checked
         }
         Err(why) => Err(why),
     };
+    clean_up(protector).await;
     let _ = connection.send(&result).await;
 }
 
@@ -75,6 +78,9 @@ async fn begin(
         location: session.known_location()?,
         key: protector.secrets.key(),
     };
+    protector
+        .update_record(|it| it.is_unfinished = true)
+        .await?;
     connection.reply(&target).await?;
     Ok(target.location)
 }

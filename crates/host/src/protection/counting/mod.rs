@@ -187,9 +187,14 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Like `require_health`, but retries for `ERROR_TIMEOUT`.
+    /// Like `require_health`, but retries. Nothing waits for a backup, so it outlasts a busy database's stall.
     async fn await_health(&self) -> Result<(), DataError> {
-        let deadline = Instant::now() + ERROR_TIMEOUT;
+        let retry_for = if self.is_backup {
+            STALL_TIMEOUT
+        } else {
+            ERROR_TIMEOUT
+        };
+        let deadline = Instant::now() + retry_for;
         loop {
             let health = self.require_health().await;
             if health.is_ok() || Instant::now() >= deadline {

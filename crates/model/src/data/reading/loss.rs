@@ -171,7 +171,7 @@ impl fmt::Display for Loss {
                 Ok(())
             }
             Amount::ChangesSince(copy) => write!(f, "any changes to {model} since copy {copy}"),
-            Amount::Replaced => write!(f, "{model}: the archive replaces the current records"),
+            Amount::Replaced => write!(f, "{model}: replaced by the archive"),
             Amount::Unsaved => write!(
                 f,
                 "{model}: the database has failed to save its latest records"
