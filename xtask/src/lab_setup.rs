@@ -14,6 +14,7 @@ pub const TOOLS: &[packages::Tool] = &[
     ("/lib/systemd/system/dbus.socket", "dbus"),
     ("socat", "socat"),
     ("jq", "jq"),
+    ("age", "age"),
 ];
 
 /// Returns the package that `PACKAGE` names, or builds one. Two builds cannot run at once.

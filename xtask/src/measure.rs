@@ -18,6 +18,7 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   idle [--seconds N]
   sharing [--megabytes N]
   rehearsal
+  backup [--megabytes N]
   watchers
   history
   page

@@ -46,7 +46,6 @@ pub const REAL_LEVEL_TOOLS: &[Tool] = &[
     ("etcd", "etcd-server"),
     ("prometheus", "prometheus"),
     ("prometheus-alertmanager", "prometheus-alertmanager"),
-    ("age", "age"),
     ("shellcheck", "shellcheck"),
     ("chromedriver", "chromium-driver"),
     ("bzip2", "bzip2"),

@@ -4,6 +4,7 @@
 //!
 //! `cargo xtask test --real` builds both versions once. The tests need root for nftables.
 
+mod backups;
 mod drains;
 mod gap_script;
 mod host_files;

@@ -46,6 +46,7 @@ pub const TABLE: &[Selection] = table! {
     "suites host-rounds": Release("hosts"), WithLab, e2e "rounds::hosts::random_rounds_do_no_harm";
     "suites late-rounds": Release("hosts"), WithLab, e2e "rounds::late::random_rounds_recover_from_late_failures";
     "suites service-files": Release("hosts"), WithLab, e2e "rounds::hosts::shipped_service_files_do_no_harm";
+    "suites backups": Release("hosts"), WithLab, e2e "real_aegis::backups::long::*";
     "suites quorum-rounds": Release("rounds"), WithDatabases, e2e "rounds::quorum::random_rounds_do_no_harm", ROUNDS = "40";
     "suites profiles": Release("profiles"), WithDatabases, e2e "profiles::*";
     "suites aegis-statements": Release("aegis"), WithAegis, e2e "real_aegis::statements::*";
@@ -124,6 +125,8 @@ pub const TABLE: &[Selection] = table! {
     "measure sharing": Manual, Workspace, e2e "measure::sharing::sharing";
     // Cost of a trial run of a release on a copy of the data.
     "measure rehearsal": Manual, WithAegis, e2e "real_aegis::rehearsal_cost::measure";
+    // Time and memory of `node backup` and `node restore`.
+    "measure backup": Manual, WithLab, e2e "real_aegis::backups::measure";
     // Effect on write throughput of clients that watch a plan.
     "measure watchers": Manual, Workspace, api "watchers::watchers";
     // Status latency and restart time after many plans.
