@@ -19,6 +19,7 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   idle [--seconds N]
   sharing [--megabytes N]
   rehearsal
+  backup [--megabytes N]
   watchers
   everyday [--count N]
   history
