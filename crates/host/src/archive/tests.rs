@@ -223,3 +223,31 @@ fn binary_must_read_every_record_but_secrets_and_aged_points() {
         "keys: 1 of 3"
     );
 }
+
+/// `node backup` wrote the fixture from Aegis 0.3.0. The expected values are what `age` and `tar` read.
+#[test]
+fn format_1_opens_whole() {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/archive/fixtures");
+    let file = fixtures.join("format-1.tar.age");
+    let archive = Archive::open(&file, &fixtures.join("key.txt")).unwrap();
+    let manifest = archive.manifest().clone();
+    assert_eq!(manifest.file_name(), "db1-20270108T184519Z.tar.age");
+    assert_eq!(manifest.version.as_deref(), Some("0.3.0"));
+    assert_eq!(manifest.counts["sql"]["items"], 46);
+
+    let target = TempDir::new().unwrap();
+    let memory = archive.unpack(target.path()).unwrap();
+    assert_eq!(memory.secrets.0.len(), 67);
+    assert_eq!(
+        memory.secrets.0["item02096ae2d4c3"],
+        "hush7f3a9c51-02096ae2d4c3 \"é\\\n"
+    );
+    let shield = serde_json::to_value(&memory.shield).unwrap();
+    assert_eq!(shield["allowed"].as_array().unwrap().len(), 18);
+    assert_eq!(Listing::of(target.path()).unwrap().bytes, 164_734);
+    let keys = fs::read(target.path().join("kv_store.json")).unwrap();
+    assert_eq!(
+        Digest::of(&keys).to_string(),
+        "803445d6897b2115edc3000e2028b16180af8068f525ccb2875fbe42d412faf9"
+    );
+}
