@@ -483,7 +483,7 @@ faults_backup() {
 
     step 'a second backup waits for the first, and replaces the unfinished file'
     start_backup_until_writing
-    exits 5 'still using the node' try_backup 1 $BACKUPS --timeout 1s
+    exits 5 'did not finish within .--timeout' try_backup 1 $BACKUPS --timeout 1s
     try_backup 1 &
     second=$!
     cat <&"$pipe" >> "$LAB/first"
@@ -511,9 +511,10 @@ has_stopped() { [ "$(database_pid 1)" != "$known_pid" ]; }
 
 # Returns host 1 to the files that the last restore has replaced.
 undo_restore() {
-    au 1 plan show > "$LAB/said"
-    said 'the replaced files are in ([^ ;,]+)' || fail "the plan names no copy: $(cat "$LAB/said")"
-    exits 0 '' au 1 restart --nodes db1 --restore-copy "${BASH_REMATCH[1]}" --accept-loss $STORED,timeseries --yes "${QUICK[@]}"
+    local copy
+    copy=$(au 1 node copies db1 | awk '/replaced files/ { newest = $1 } END { print newest }')
+    [ -n "$copy" ] || fail "no copy has the replaced files: $(au 1 node copies db1)"
+    exits 0 '' au 1 restart --nodes db1 --restore-copy "$copy" --accept-loss $STORED,timeseries --yes "${QUICK[@]}"
     expect_records 1 1
 }
 
@@ -685,7 +686,7 @@ faults_plans() {
     exits 0 '' au 1 restart --yes --detach "${QUICK[@]}" --window "$(LC_ALL=C date -ud '+3 days' +%a | tr '[:upper:]' '[:lower:]') 02:00-04:00"
     exits 0 '' au 1 plan pause --yes
     exits 0 'backed up db1' try_backup 1 $BACKUPS/latest --timeout 20s
-    exits 0 '[Pp]aused' au 1 plan show
+    exits 0 '[Pp]aused' au 1 plan show p-3
     expect_no_trace latest
     stop_writers
     expect_records 1 1
@@ -703,6 +704,7 @@ case_busy() {
     add_ballast 1 20 --keys
     form_cluster 1 2
     client prepare 1
+    write_some 1
     start_writer 1 --rewrite "$(root_of 1)$DATA/kv_store.json"
     start_writer 2 --models sql
     remember
