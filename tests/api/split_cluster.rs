@@ -11,7 +11,7 @@ use aegis_updates_server::testing::PlanningService as _;
 use aegis_updates_testbed::in_process::fixtures::node_name;
 use aegis_updates_testbed::in_process::rig::{Rig, TIMEOUT};
 use aegis_updates_testbed::support::programs::assert_contains;
-use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::support::wait::wait_for;
 
 use self::Daemon::{Down, Newer, Older, Same};
 
@@ -116,9 +116,8 @@ async fn leader_does_not_take_an_older_host_for_a_lost_one() {
         let waits = waits.iter().filter(|wait| wait.code == "daemon_silent");
         Vec::from_iter(waits.filter_map(|wait| wait.subject.clone()))
     };
-    let misses_all = async || silent(&explain().await).len() == 3;
-    wait_until(TIMEOUT, "the leader misses every report", misses_all).await;
-    let mut waits = explain().await;
+    let misses_all = async || Some(explain().await).filter(|waits| silent(waits).len() == 3);
+    let mut waits = wait_for(TIMEOUT, "the leader misses every report", misses_all).await;
     for node in [2, 3].map(node_name) {
         let wait = Wait::transient("slot_held_by_silent", &node, "it holds a slot");
         waits.push(wait.help_lost_host(&node));

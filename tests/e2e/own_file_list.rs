@@ -24,7 +24,7 @@ const ELSEWHERE: &str = "
     .aegis-updates-archive.json manifest.json secrets.json shield.json
     .aegis-updates-copy.json .root.json breach_incidents.json consent.json database.credentials
     ecosystem.config.json graph_store.json kv_store.json process.json rbac.json rpc.sock
-    settings.json snapshot.json targets.json users.json
+    settings.json snapshot.json targets.json timestamp.json users.json
 ";
 
 /// Appends each file name in the string literals below `path`, with its source file. Skips tests.

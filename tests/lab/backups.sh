@@ -615,6 +615,14 @@ faults_access() {
     back_up 1 archive
     expect_records 1 1
 
+    step 'a database that stalls for longer than a request waits'
+    on 1 kill -STOP "$known_pid"
+    start node backup $BACKUPS --recipient "$recipient"
+    sleep 25
+    on 1 kill -CONT "$known_pid"
+    finish 0 'backed up db1'
+    collect 1 late 0
+
     step 'a sealed vault'
     client send 1 POST vault/seal '{}'
     exits 3 'no archive was written.*vault is sealed' try_backup 1

@@ -50,7 +50,7 @@ pub enum Error {
     InvalidIdentity(PathBuf),
     #[error("the archive is not encrypted to this key")]
     WrongKey,
-    #[error("this is not an archive of `aegis-updates node backup`")]
+    #[error("this is not an archive of a node's backup")]
     NotAnArchive,
     #[error(
         "the archive has format {0}, and this build reads only {FORMAT}; upgrade aegis-updates"

@@ -11,7 +11,7 @@ use aegis_updates_model::data::{BackupError, CopyId, DataError, Reading};
 use aegis_updates_node::claim::Claim;
 use aegis_updates_node::data::host::{DataHost as _, Sampling};
 use aegis_updates_node::data::procedure::backup::{BackupHost, Due, check_backup, copy_for_backup};
-use tokio::time::{Duration, Instant, timeout_at};
+use tokio::time::{Duration, Instant, sleep, timeout_at};
 
 use crate::archive::format::Memory;
 use crate::archive::protocol::{Begun, Caveats, Connection, Snapshot, Written};
@@ -23,6 +23,9 @@ use crate::protection::state::State;
 
 /// What remains of the clients' wait for the replay of the peers' writes.
 const REPLAY_MARGIN: Duration = Duration::from_secs(2);
+/// How long a backup starts over if the database stalls, as a large one does during each periodic save.
+const STALL_RETRY_MAX: Duration = Duration::from_mins(5);
+const STALL_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(protector: &Protector, connection: &mut Connection) {
     let result = back_up(protector, connection).await;
@@ -39,6 +42,7 @@ async fn back_up(protector: &Protector, connection: &mut Connection) -> Result<(
     protector
         .update_record(|it| it.is_unfinished = true)
         .await?;
+    let mut first_stall = None;
     let snapshot = loop {
         let attempt = async {
             tokio::select! {
@@ -51,6 +55,14 @@ async fn back_up(protector: &Protector, connection: &mut Connection) -> Result<(
                 // The plan may need the disk space.
                 delete_copy(protector).await?;
                 connection.while_open(protector.await_no_claim()).await?;
+            }
+            Err(why) if is_stall(&why) => {
+                if first_stall.get_or_insert_with(Instant::now).elapsed() > STALL_RETRY_MAX {
+                    return Err(why);
+                }
+                tracing::info!(%why, "starting a backup over");
+                delete_copy(protector).await?;
+                sleep(STALL_PAUSE).await;
             }
             snapshot => break snapshot?,
         }
@@ -71,6 +83,18 @@ async fn back_up(protector: &Protector, connection: &mut Connection) -> Result<(
     Ok(protector
         .update_record(|it| it.last_unix_ms = began)
         .await?)
+}
+
+const fn is_stall(error: &BackupError) -> bool {
+    let (BackupError::Vault(why) | BackupError::Failed(why) | BackupError::Uncounted { why, .. }) =
+        error
+    else {
+        return false;
+    };
+    matches!(
+        why,
+        DataError::NoResponse { .. } | DataError::Unhealthy { .. }
+    )
 }
 
 async fn take_snapshot(protector: &Protector) -> Result<Snapshot, BackupError> {
