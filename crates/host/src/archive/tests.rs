@@ -227,7 +227,7 @@ fn binary_must_read_every_record_but_secrets_and_aged_points() {
 /// `node backup` wrote the fixture from Aegis 0.3.0. The expected values are what `age` and `tar` read.
 #[test]
 fn format_1_opens_whole() {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/archive/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/node-archives");
     let file = fixtures.join("format-1.tar.age");
     let archive = Archive::open(&file, &fixtures.join("key.txt")).unwrap();
     let manifest = archive.manifest().clone();
