@@ -98,7 +98,9 @@ impl<'a> KnownRefusal<'a> {
             return None;
         }
         let omitted_names = format_names(&names(&self.refusing));
+        let erases = self.refusing.iter().flat_map(|it| &it.forecast.erases);
         Some(Omission {
+            erases: erases.cloned().collect(),
             nodes: NodeRef::names(self.others.iter().map(|it| &it.node)),
             omitted: NodeRef::names(self.refusing.iter().map(|it| &it.node)),
             warning: format!(
@@ -152,6 +154,8 @@ pub(crate) struct Omission {
     pub nodes: Vec<NodeRef>,
     pub omitted: Vec<NodeRef>,
     pub omitted_names: String,
+    /// The models that a restart of the omitted nodes erases.
+    pub erases: BTreeSet<String>,
     pub warning: String,
     /// The commands for the omitted nodes.
     pub advice: String,

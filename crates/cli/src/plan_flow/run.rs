@@ -145,7 +145,9 @@ async fn erase(session: &Session, mut body: CreatePlan, omission: &Omission) -> 
     body.nodes = Some(omission.omitted.clone());
     let preview: Preview = session.client.preview_plan(&body).await?;
     let nodes = preview.waves.iter().flatten();
-    let models = BTreeSet::from_iter(nodes.flat_map(|it| it.forecast.erases.iter().cloned()));
+    // The new forecast can name more models, or be empty because it did not arrive in time.
+    let mut models = omission.erases.clone();
+    models.extend(nodes.flat_map(|it| it.forecast.erases.iter().cloned()));
     body.accept_loss.extend(models);
     let preview: Preview = session.client.preview_plan(&body).await?;
     let started = create_and_execute(session, body, &preview, false).await?;
