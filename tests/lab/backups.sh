@@ -23,6 +23,7 @@ QUICK=(--soak 1s --drain-grace 0s --ready-settle 0s --allow-downtime)
 STORED=sql,keys,documents,graph
 DATA=/var/lib/aegis
 BACKUPS=/srv/backups
+PM2_DIRECTORY=~root/.pm2
 FENCE=/var/lib/aegis-updates/data-checks/writes/fence
 # Aegis saves time series every 30 s. The rest is for the save itself.
 lag=33
@@ -72,9 +73,9 @@ at_once() { # FUNCTION HOST...
 install_package() { # HOST
     put "$1" "$old_binary" /releases/$OLD
     put "$1" "$new_binary" /releases/$NEW
-    put "$1" "$LAB/key" /root/key
-    put "$1" "$LAB/other-key" /root/other-key
-    put "$1" "$SCRIPTS/terminal.py" /root/terminal.py
+    put "$1" "$LAB/key" /var/admin/key
+    put "$1" "$LAB/other-key" /var/admin/other-key
+    put "$1" "$SCRIPTS/terminal.py" /var/admin/terminal.py
     # A lab host cannot synchronize its clock, and `doctor` skips that check without timedatectl.
     on "$1" sh -ec "cat > /tmp/package.deb; dpkg --force-unsafe-io --no-triggers -i /tmp/package.deb > /dev/null
         rm -f /tmp/package.deb /usr/bin/timedatectl; useradd --create-home aegis; mkdir -p $BACKUPS" < "$package"
@@ -97,13 +98,13 @@ start_aegis() { # HOST VERSION [ARGUMENT...]
     on "$1" install -D "/releases/$2" /opt/aegis/aegis-server
     if [ "${manager:-systemd}" = systemd ]; then
         [ -z "$DATA" ] || on "$1" sh -ec "mkdir -p $DATA; chown -R aegis: $DATA"
-        printf '%s\n' '[Service]' User=aegis WorkingDirectory=/home/aegis Restart=always "ExecStart=/opt/aegis/aegis-server $arguments" \
+        printf '%s\n' '[Service]' User=aegis WorkingDirectory=/var/tmp Restart=always "ExecStart=/opt/aegis/aegis-server $arguments" \
             "Environment=$(env | grep ^AEGIS_ADMIN_ | xargs)"
     else
         unit=pm2-root
         on "$1" sh -ec "ln -sf ${TESTED_PM2:?} /usr/local/bin/pm2
             pm2 start /opt/aegis/aegis-server --name aegis --interpreter none -- $arguments; pm2 save" > /dev/null
-        printf '%s\n' '[Service]' Type=forking "Environment=PM2_HOME=/root/.pm2 PATH=$PATH" PIDFile=/root/.pm2/pm2.pid \
+        printf '%s\n' '[Service]' Type=forking "Environment=PM2_HOME=$PM2_DIRECTORY PATH=$PATH" "PIDFile=$PM2_DIRECTORY/pm2.pid" \
             'ExecStart=/usr/local/bin/pm2 resurrect' 'ExecStop=/usr/local/bin/pm2 kill'
     fi > "$LAB/unit$1"
     printf '%s\n' '[Install]' WantedBy=multi-user.target | cat "$LAB/unit$1" - | on "$1" tee /etc/systemd/system/$unit.service > /dev/null
@@ -189,8 +190,8 @@ judge() { # STATUS PATTERN ACTUAL_STATUS
 
 said() { [[ $(tr -s ' \n' ' ' < "$LAB/said") =~ $1 ]]; }
 try_backup() { au "$1" node backup "${2:-$BACKUPS}" --recipient "$recipient" "${@:3}"; } # HOST [PATH [OPTION...]]
-try_restore() { au "$1" node restore "$2" --identity /root/key --yes "${QUICK[@]}" "${@:3}"; } # HOST PATH [OPTION...]
-send_archive() { put "$1" "$LAB/$2" "/root/$2"; } # HOST ARCHIVE
+try_restore() { au "$1" node restore "$2" --identity /var/admin/key --yes "${QUICK[@]}" "${@:3}"; } # HOST PATH [OPTION...]
+send_archive() { put "$1" "$LAB/$2" "/var/admin/$2"; } # HOST ARCHIVE
 
 # Moves the archive to LAB/ARCHIVE, with the times between which it was made.
 back_up() { # HOST ARCHIVE
@@ -318,7 +319,7 @@ case_drill() { # MANAGER USERS BACKUPS MEGABYTES [old|new]
         if ((number > 1)); then wipe 2; new_node 2 $version; fi
         send_archive 2 "archive$number"
         # A new node with users already has its administrator.
-        exits 0 '' try_restore 2 "/root/archive$number" ${AEGIS_ADMIN_PASSWORD:+--accept-loss users}
+        exits 0 '' try_restore 2 "/var/admin/archive$number" ${AEGIS_ADMIN_PASSWORD:+--accept-loss users}
         expect_restored 2 1 "archive$number"
         expect_status_ok 2
         expect_no_plain_secret 2
@@ -401,7 +402,7 @@ case_replacement() { # [old-address]
     exits 0 '' counted 1 cluster remove db3 --yes
     counted 1 cluster join-token 2> /dev/null > "$LAB/token"
     exits 0 '' counted $new adopt --set-up --join --yes < "$LAB/token"
-    exits 0 '' counted $new node restore /root/archive --identity /root/key --yes --soak 1s
+    exits 0 '' counted $new node restore /var/admin/archive --identity /var/admin/key --yes --soak 1s
     for host in 1 2; do
         said "table (default.)?items has 5 fewer rows than on db$host" || fail "the restore does not name the rows that db$host has"
     done
@@ -500,7 +501,7 @@ faults_backup() {
 # Feeds half of an archive to a restore, and then stalls.
 start_restore_until_unpacking() {
     on 1 sh -c 'rm -f /run/pipe; mkfifo /run/pipe'
-    start node restore /run/pipe --identity /root/key --yes "${QUICK[@]}" "${consent[@]}"
+    start node restore /run/pipe --identity /var/admin/key --yes "${QUICK[@]}" "${consent[@]}"
     exec {pipe}> "$(root_of 1)/run/pipe"
     head -c 10000000 "$LAB/archive" >&"$pipe"
     await has_copy scratch
@@ -526,12 +527,12 @@ faults_restore() {
     send_archive 1 archive
 
     step 'a restore without --accept-loss'
-    refuse_without_consent 1 /root/archive
+    refuse_without_consent 1 /var/admin/archive
     for file in ${STORED//,/ } timeseries vault; do [[ ,${consent[1]}, = *,$file,* ]] || fail "the refusal does not name $file"; done
     expect_no_trace
 
     step 'a wrong key, and files that are not intact archives'
-    exits 3 'nothing was restored.*not encrypted to this key' au 1 node restore /root/archive --identity /root/other-key --yes "${consent[@]}"
+    exits 3 'nothing was restored.*not encrypted to this key' au 1 node restore /var/admin/archive --identity /var/admin/other-key --yes "${consent[@]}"
     head -c 10000000 "$LAB/archive" > "$LAB/half"
     head -c -1 "$LAB/archive" > "$LAB/short"
     cp "$LAB/archive" "$LAB/damaged"
@@ -539,7 +540,7 @@ faults_restore() {
     tar -cC "$SCRIPTS" lab.sh | tee "$LAB/plain" | age -r "$recipient" > "$LAB/unrelated"
     for file in half short damaged plain unrelated; do
         send_archive 1 $file
-        exits 3 'nothing was restored' try_restore 1 /root/$file "${consent[@]}"
+        exits 3 'nothing was restored' try_restore 1 /var/admin/$file "${consent[@]}"
         case $file in
             plain | unrelated) said 'not an archive' ;;
             *) said 'damaged or truncated' ;;
@@ -551,12 +552,12 @@ faults_restore() {
     DATA=/var/lib/aegis new_node 2 $NEW
     back_up 2 foreign
     send_archive 1 foreign
-    exits 3 'nothing was restored.*the archive is of node db2' try_restore 1 /root/foreign "${consent[@]}"
+    exits 3 'nothing was restored.*the archive is of node db2' try_restore 1 /var/admin/foreign "${consent[@]}"
     expect_no_trace
 
     step 'a full data disk'
     fill_data_disk
-    exits 1 'nothing was restored.*needs [0-9]+ MiB of free space' try_restore 1 /root/archive "${consent[@]}"
+    exits 1 'nothing was restored.*needs [0-9]+ MiB of free space' try_restore 1 /var/admin/archive "${consent[@]}"
     expect_no_trace
     on 1 mount -o remount,size=1g /srv/disk
 
@@ -577,13 +578,13 @@ faults_restore() {
     expect_records 1 1
 
     step 'a restore with --accept-loss keeps the replaced files as a copy'
-    exits 0 '' try_restore 1 /root/archive "${consent[@]}"
+    exits 0 '' try_restore 1 /var/admin/archive "${consent[@]}"
     expect_restored 1 1 archive "${before[@]}"
     undo_restore
 
     step 'the restore is repeated, and the command and the daemon are killed during its plan'
     remember
-    start node restore /root/archive --identity /root/key --yes "${QUICK[@]}" "${consent[@]}"
+    start node restore /var/admin/archive --identity /var/admin/key --yes "${QUICK[@]}" "${consent[@]}"
     await has_stopped
     signal_command KILL
     kill_daemon 1
@@ -638,7 +639,7 @@ faults_access() {
     remember
     send_archive 1 archive
     exits 3 'no archive was written.*without --data-dir' try_backup 1
-    exits 3 'nothing was restored.*without --data-dir' try_restore 1 /root/archive
+    exits 3 'nothing was restored.*without --data-dir' try_restore 1 /var/admin/archive
     expect_no_trace
     expect_records 1 1
 }
@@ -656,14 +657,14 @@ faults_version() {
     send_archive 1 archive
 
     step "$OLD refuses an archive of $NEW"
-    exits 3 "nothing was restored.*documents.*aegis-updates roll $NEW" try_restore 1 /root/archive
+    exits 3 "nothing was restored.*documents.*aegis-updates roll $NEW" try_restore 1 /var/admin/archive
     roll=$(grep -o 'aegis-updates roll .*' "$LAB/said")
     expect_no_trace
 
     step 'the printed roll works, and then the restore'
-    exits 0 '' on 1 python3 /root/terminal.py "${roll/BINARY//releases/$NEW}"
+    exits 0 '' on 1 python3 /var/admin/terminal.py "${roll/BINARY//releases/$NEW}"
     serves $NEW 1 || fail "db1 does not serve $NEW"
-    exits 0 '' try_restore 1 /root/archive
+    exits 0 '' try_restore 1 /var/admin/archive
     expect_restored 1 2 archive --models $STORED,vault,shield
 }
 
@@ -702,7 +703,7 @@ faults_plans() {
     step 'the archive from after the roll is complete'
     DATA=/var/lib/aegis new_node 2 $NEW
     send_archive 2 archive
-    exits 0 '' try_restore 2 /root/archive
+    exits 0 '' try_restore 2 /var/admin/archive
     expect_restored 2 1 archive --models $STORED,vault,shield
 }
 
@@ -743,8 +744,8 @@ case_busy() {
 
     step 'the archive is complete'
     send_archive 1 archive
-    refuse_without_consent 1 /root/archive
-    exits 0 '' try_restore 1 /root/archive "${consent[@]}"
+    refuse_without_consent 1 /var/admin/archive
+    exits 0 '' try_restore 1 /var/admin/archive "${consent[@]}"
     expect_restored 1 1 archive --models $STORED,vault,shield
 }
 
@@ -785,16 +786,16 @@ case_cost() { # MEGABYTES
         step "round $round"
         sampled backup 1 timed backup exits 0 'backed up' try_backup 1 $BACKUPS/latest
         timed tar tar_and_age
-        on 1 bash -o pipefail -c "rm /srv/reference; age -d -i /root/key $BACKUPS/latest | tar -xC /srv data"
+        on 1 bash -o pipefail -c "rm /srv/reference; age -d -i /var/admin/key $BACKUPS/latest | tar -xC /srv data"
         timed start start_on_copy
         on 1 sh -c 'systemctl kill -s KILL reference; systemctl stop reference; systemctl reset-failed reference; rm -r /srv/data' 2> /dev/null
     done
 
     step 'restore on a new host'
-    mv "$(root_of 1)$BACKUPS/latest" "$(root_of 2)/root/archive"
+    mv "$(root_of 1)$BACKUPS/latest" "$(root_of 2)/var/admin/archive"
     lab_cut 1 2> /dev/null
     new_node 2 $NEW
-    sampled restore 2 timed restore exits 0 '' try_restore 2 /root/archive
+    sampled restore 2 timed restore exits 0 '' try_restore 2 /var/admin/archive
     expect_records 2 1 --models $STORED,vault,shield
 
     step "$1 MB"

@@ -1,3 +1,5 @@
+//! Writes archives, and reads them back whole, damaged and forged.
+
 #![expect(deprecated, reason = "`age-keygen` creates X25519 keys by default")]
 
 use std::fs;

@@ -111,7 +111,7 @@ async fn fill_cache(clients: &[Api], scale: usize) {
     join_all(clients.iter().enumerate().map(fill)).await;
 }
 
-/// Creates and cancels a plan for each release, and returns the last one's ID. A label stands in for
+/// Creates and cancels a plan for each release, and returns the last one's ID. A label replaces
 /// the records that a roll writes about a node. Each write has an idempotency key, as the CLI's do.
 async fn add_plans(clients: &[Api], count: usize) -> String {
     let mut id = String::new();
