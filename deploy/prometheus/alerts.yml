@@ -21,7 +21,7 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.node }} is out of rotation because data is missing"
+          summary: "{{ $labels.node }} is not ready because data is missing"
           description: "Run `aegis-updates status` for the commands that restore the data or accept its loss."
       - alert: AegisUpdatesNoLeader
         expr: max(aegis_updates_has_leader) == 0
@@ -56,7 +56,7 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.node }} has been out of rotation for 15 minutes"
+          summary: "{{ $labels.node }} has been drained or not ready for 15 minutes"
           description: "Run `aegis-updates explain` to see what the node is waiting for."
       - alert: AegisTwoVersions
         expr: count(count by (version) (aegis_updates_node_info)) > 1

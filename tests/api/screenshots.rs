@@ -74,7 +74,7 @@ async fn readme() {
     };
     let take_screenshots = async {
         browser.wait_for_text("2 of 4 nodes done").await;
-        browser.wait_for_text("3 of 4 nodes in rotation").await;
+        browser.wait_for_text("3 of 4 nodes in service").await;
         browser.screenshot("readme").await;
     };
     tokio::select! {

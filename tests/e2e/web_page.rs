@@ -111,7 +111,7 @@ async fn attempt_rollback_on_hung_daemon(cluster: &Cluster, browser: &Browser) {
 
     stage::signal(daemon, Signal::CONT);
     browser.wait_for_text("ATTENTION").await;
-    browser.wait_for_text("3 of 3 nodes in rotation").await;
+    browser.wait_for_text("3 of 3 nodes in service").await;
     browser.click("Dismiss").await;
 }
 

@@ -37,7 +37,7 @@ pub enum CannotSupersede {
     Ended,
     #[error("it is rolling back")]
     RollingBack,
-    /// Cancelling a drain returns the node to rotation while an operator may be working on it.
+    /// Cancelling a drain returns the node to service while an operator may be working on it.
     #[error("it drains a node for maintenance")]
     Drain,
 }

@@ -155,7 +155,7 @@ pub struct NodeVersion {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Undrain {
-    /// Return the node to rotation after this delay instead of immediately. Use this to extend a
+    /// Return the node to service after this delay instead of immediately. Use this to extend a
     /// drain.
     #[serde(default)]
     pub after: Option<String>,

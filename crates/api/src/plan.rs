@@ -106,7 +106,7 @@ pub struct Plan {
     pub turned_for: Option<Class>,
     /// The cause of the plan's rollback, otherwise a node's failure, otherwise its release's revocation.
     pub failure: Option<Class>,
-    /// For a drain, the time until the node automatically returns to rotation.
+    /// For a drain, the time until the node automatically returns to service.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
     /// The reason in words, if `detail` is a code.
@@ -345,7 +345,7 @@ impl Plan {
         }
     }
 
-    /// Returns true if this is a drain whose node is out of rotation and not yet due back. The plan
+    /// Returns true if this plan has drained its node for maintenance that has not expired. The plan
     /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {
         self.outcome == PlanOutcome::Drained

@@ -355,7 +355,7 @@ pub struct DryRunOutcome {
     pub status: PlanStatus,
     /// The number of nodes on each version at the end of the run.
     pub runs: BTreeMap<String, usize>,
-    /// The maximum number of nodes that were out of rotation at once.
+    /// The maximum number of nodes that were out of service at once.
     pub away_most: u32,
     pub took_ms: u64,
     pub detail: Option<String>,
@@ -398,7 +398,7 @@ pub struct Approvals {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drain {
-    /// How long until the node automatically returns to rotation, such as `2h`.
+    /// How long until the node automatically returns to service, such as `2h`.
     #[schema(value_type = Lifetime)]
     pub ttl: String,
     #[schema(value_type = Option<Strategy>)]

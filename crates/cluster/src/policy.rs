@@ -85,7 +85,7 @@ pub enum Reason {
     /// Any other reason that needs an operator, such as one that would reject a manual `roll` too.
     #[error("{detail}")]
     Refused { code: &'static str, detail: String },
-    #[error("{0} is unhealthy, out of rotation or was changed externally")]
+    #[error("{0} is unhealthy, is not ready or was changed externally")]
     Unwell(NodeName),
 }
 

@@ -14,7 +14,7 @@ pub enum PlanKind {
     Update,
     /// Restarts each node with its current binary and its latest settings.
     Restart,
-    /// Takes one node out of rotation. The plan stays active for as long as the node is drained.
+    /// Drains one node. The plan stays active for as long as the node is drained.
     Drain,
 }
 

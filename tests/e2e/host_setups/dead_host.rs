@@ -68,7 +68,9 @@ fn removed_host_stays_out_of_rotation_and_both_sides_say_so() {
     operator.run("aegis-updates --yes cluster remove db3; aegis-updates --yes rollback");
     lost.power_on();
     lost.run(STAYS_OUT);
-    lost.run("aegis-updates status; status_has 'db3 was removed.*out of rotation' > /dev/null");
+    lost.run(
+        "aegis-updates status; status_has 'db3 was removed.*reported as not ready' > /dev/null",
+    );
     operator.run("aegis-updates status; status_has '10.91.0.3 was removed' > /dev/null");
     lost.run("systemctl stop aegis-updates");
     lost.join(operator);

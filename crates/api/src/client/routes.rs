@@ -177,7 +177,7 @@ routes! {
     label_node(node) -> WriteOutcome = post("/nodes/{node}/labels", body: LabelNode);
     accept_drift(node) -> WriteOutcome = post_empty("/nodes/{node}/clear");
     undrain_node_after(node) -> PlanWriteResponse = post("/nodes/{node}/undrain", body: Undrain);
-    /// Returns a drained node to rotation immediately.
+    /// Returns a drained node to service immediately.
     undrain_node(node) -> PlanWriteResponse = post_empty("/nodes/{node}/undrain");
     release_slot(node) -> WriteOutcome = post("/nodes/{node}/release-slot", body: ReleaseSlot);
     mark_down(node) -> WriteOutcome = post_empty("/nodes/{node}/mark-down");

@@ -59,7 +59,7 @@ pub enum Verdict {
     GoingBack,
     /// A condition needs an operator.
     Attention,
-    /// A daemon has not reported yet, a node is returning to rotation, or the membership is changing.
+    /// A daemon has not reported yet, a node is returning to service, or the membership is changing.
     Starting,
     NoQuorum,
 }
@@ -79,13 +79,13 @@ pub struct NodeState {
     pub version: Option<String>,
     /// The node's current activity, as display text.
     pub doing: String,
-    /// Whether the node is healthy and in rotation, and in no step of a plan.
+    /// Whether the node is healthy and in service, and in no step of a plan.
     pub is_serving: bool,
     /// Whether the present leader has yet to receive the host's first report, and that is not overdue.
     pub awaits_report: bool,
     /// Whether the database is unhealthy or not serving, without a plan's step that explains it.
     pub is_failing: bool,
-    /// Whether the node is in rotation, as last reported. Null if its daemon is unreachable.
+    /// Whether the node is in service, as last reported. Null if its daemon is unreachable.
     pub in_balancer: Option<bool>,
     /// Whether an operator has marked the node's host down.
     pub marked_down: bool,
@@ -96,7 +96,7 @@ pub struct NodeState {
     pub left_ms: Option<u64>,
 }
 
-/// The most recent update that took a node out of rotation.
+/// The most recent update that took a node out of service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewestUpdate {
     pub plan: PlanId,

@@ -190,12 +190,11 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (String, Option
         Some(false)
             if node.ready == Some(true) && host.is_some_and(|it| it.unhealthy_for_ms.is_none()) =>
         {
-            ("in rotation; health unknown", None)
+            ("in service; health unknown", None)
         }
         Some(false) => (UNHEALTHY, host.and_then(|host| host.unhealthy_for_ms)),
-        Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
-            ("out of rotation", None)
-        }
+        Some(true) if node.ready == Some(false) => ("not ready", None),
+        Some(true) if node.drained == Some(true) => ("drained", None),
         Some(true) => (SERVING, None),
     };
     (doing.to_owned(), for_ms)
@@ -207,7 +206,7 @@ fn probed_activity(node: &Node, hosts: &Hosts, state: &State) -> Option<&'static
     let progress = plan.and_then(|plan| plan.nodes.get(&node.node));
     let was_drained = progress.is_some_and(|it| it.out_of_rotation_since_run_ms.is_some());
     Some(match hosts.get(&node.node)?.probed? {
-        true if was_drained => "out of rotation",
+        true if was_drained => "drained",
         true => SERVING,
         false => NOT_SERVING,
     })

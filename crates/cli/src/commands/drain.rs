@@ -36,7 +36,7 @@ pub struct DrainArgs {
     /// Node to drain
     #[arg(value_parser = node_name::as_text)]
     node: String,
-    /// Return the node to rotation automatically after this long
+    /// Return the node to service automatically after this long
     ///
     /// If the node is already drained, the time counts from now.
     #[arg(long = "for", default_value = "2h", value_name = "DURATION")]
@@ -60,7 +60,8 @@ pub struct DrainArgs {
 /// Drains a node and follows the plan until the node is out of rotation. With `--wait`, retries
 /// until the drain can start.
 pub(crate) async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
-    let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
+    let message =
+        "draining a node requires `--reason TEXT`, which tells other operators why it is drained";
     session.require_reason(message)?;
     let (node, duration) = (args.node, args.lasts);
     // Draining a drained node resets its deadline. With `--wait`, the existing drain may belong to

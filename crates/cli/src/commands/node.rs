@@ -90,18 +90,18 @@ pub enum NodeVerb {
         #[arg(long)]
         plan: Option<String>,
     },
-    /// Take a node out of rotation for host maintenance (requires --reason)
+    /// Drain a node for host maintenance (requires --reason)
     ///
-    /// The database keeps running. The command returns once the node is out of rotation and its
+    /// The database keeps running. The command returns once the node is drained and its
     /// connections have had time to close. The drain ends after --for, or when you run
     /// `aegis-updates node undrain NODE`.
     Drain(Box<DrainArgs>),
-    /// Return a drained node to rotation
+    /// Return a drained node to service
     ///
     /// The node returns once its database is healthy and its data has been checked. The command
     /// waits up to 30 seconds for that, or for --timeout, and reports if the node is not back yet.
     Undrain {
-        /// Node to return to rotation
+        /// Node to return to service
         #[arg(value_parser = node_name::as_text)]
         node: String,
     },
@@ -140,7 +140,7 @@ pub enum NodeVerb {
     /// Mark an unreachable host as down until further notice (requires --reason)
     ///
     /// The node no longer counts as being updated, and rollbacks continue without it. All safety
-    /// checks still apply. When the host returns, the node stays out of rotation until it runs a
+    /// checks still apply. When the host returns, the node is reported as not ready until it runs a
     /// release that the rest of the cluster runs. A host that returns without a connection to the
     /// cluster cannot learn of the mark, and serves after 10 seconds.
     MarkDown {
@@ -152,7 +152,7 @@ pub enum NodeVerb {
     ///
     /// This happens automatically once the node runs the cluster's release.
     MarkUp {
-        /// Node to return to rotation
+        /// Node to return to service
         #[arg(value_parser = node_name::as_text)]
         node: String,
     },
@@ -336,7 +336,7 @@ async fn mark_down(session: &Session, node: &str) -> Result<(), Failure> {
     confirm::yes_no(session, &question)?;
     session.client.mark_down(node).await?;
     note!(
-        "{node} is marked down. When it returns, it stays out of rotation until it runs the cluster's release"
+        "{node} is marked down. When it returns, it is reported as not ready until it runs the cluster's release"
     );
     Ok(())
 }

@@ -64,7 +64,7 @@ fn login_warning(models: &[String], node: &str) -> Option<String> {
     models.iter().any(|model| model == "users").then(|| {
         format!(
             "restoring users also restores their passwords. If the daemon's login has changed since the copy, \
-             {node} may stay out of rotation: once it is being verified, put the earlier login in its \
+             {node} may not return to service: once it is being verified, put the earlier login in its \
              `database.credentials_file`"
         )
     })

@@ -26,7 +26,7 @@ pub enum Verbs {
     /// Previews the roll, asks for confirmation, creates a plan and follows it to its end. Each
     /// host first rehearses the release on a copy of its Aegis data, and refuses a release that
     /// would lose records. Each node is then drained and restarted on the release, and returns to
-    /// rotation once its health and its data have been checked. A node that fails is rolled back,
+    /// service once its health and its data have been checked. A node that fails is rolled back,
     /// unless that would lose data.
     ///
     /// The plan runs in the daemons, so it continues if you close the terminal. Reattach with

@@ -108,7 +108,7 @@ pub(crate) struct ReleaseStrategyArgs {
     allow_downgrade: bool,
     /// Stop all nodes before starting any on the new release (causes downtime)
     ///
-    /// Use this for a release that cannot run beside the old version. The nodes return to rotation
+    /// Use this for a release that cannot run beside the old version. The nodes return to service
     /// only when all are healthy. If one fails, all are rolled back together.
     #[arg(long)]
     hard_fork: bool,

@@ -247,7 +247,7 @@ fn missing_wait(state: &State, view: &ClusterView, name: &NodeName) -> Option<Wa
         Some(problem) => format!("{name}: {problem}"),
         None => {
             let models = join_models(&remarks.data.missing, ", ");
-            format!("{name} is out of rotation because data is missing: {models}")
+            format!("{name} is not ready because data is missing: {models}")
         }
     };
     let mut wait = Wait::needs_operator(DATA_MISSING, name, detail);

@@ -20,7 +20,7 @@ const RETURNED: &str = "host_returned";
 pub(crate) fn absent_wait(node: &NodeName, MarkedDown { by, reason }: &MarkedDown) -> Wait {
     let detail = format!("{node} was marked down by {by}: {reason}");
     Wait::needs_operator("marked_down", node, detail)
-        .then("when its host returns, it stays out of rotation until it runs the cluster's release")
+        .then("when its host returns, it is reported as not ready until it runs the cluster's release")
         .help_unreachable_host(node)
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn returned_wait(
 ) -> Wait {
     let name = &node.name;
     let version = sample.version.as_deref().unwrap_or("another release");
-    let detail = format!("{name} is back but runs {version}, so it stays out of rotation");
+    let detail = format!("{name} is back but runs {version}, so it is reported as not ready");
     let wait = Wait::needs_operator(RETURNED, name, detail);
     let wait = match state.active_plan() {
         Some(plan) => wait.then(format!("check the status again when {} has ended", plan.id)),

@@ -208,13 +208,13 @@ pub const REMOVED_MEMBER: &str = "removed_member";
 
 /// The queried member was removed from the cluster.
 pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
-    let rotation = if is_serving {
-        "Its database is still in rotation"
+    let readiness = if is_serving {
+        "Its database is still in service"
     } else {
-        "Its database is out of rotation, because it may run a withdrawn release"
+        "Its database is reported as not ready, because it may run a withdrawn release"
     };
     let detail = format!(
-        "{node} was removed from the cluster, and the state shown here is stale. {rotation}"
+        "{node} was removed from the cluster, and the state shown here is stale. {readiness}"
     );
     Wait::needs_operator(REMOVED_MEMBER, node, detail)
         .help("to rejoin, on another host", JOIN_TOKEN_COMMAND)
@@ -231,7 +231,7 @@ pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
 /// The daemon of a removed member still tries to reach the cluster from `address`.
 pub fn removed_host_running(address: &str) -> Wait {
     let detail = format!(
-        "a node at {address} was removed from the cluster, but its daemon is running. If it was unreachable at the time, it keeps its database out of rotation"
+        "a node at {address} was removed from the cluster, but its daemon is running. If it was unreachable at the time, it reports its database as not ready"
     );
     // `doctor` checks every daemon of a host, whereas `status` can reach one that is still a member.
     Wait::new(WaitKind::Offer, "removed_host_running", None, detail)

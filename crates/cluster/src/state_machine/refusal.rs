@@ -213,7 +213,7 @@ refusals! {
         "wait for the host to release the slot, which it does when the node is healthy";
     #[error("the daemon on {node} has reported within the last 15 seconds")]
     HostUp { node: NodeName } = "host_up", Conflict, Client,
-        "if the host has just failed, try again shortly; to take a running node out of rotation, run `aegis-updates node drain {node} --reason TEXT`";
+        "if the host has just failed, try again shortly; for maintenance on a running host, run `aegis-updates node drain {node} --reason TEXT`";
     #[error("the host of {node} holds a permit and has not reported the result")]
     PermitOpen { node: NodeName } = "permit_open", Unprocessable, Client,
         "if you have verified that the host is powered off, run `aegis-updates node release-slot {node} --host-is-off --reason TEXT`";

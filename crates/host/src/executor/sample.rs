@@ -192,7 +192,7 @@ impl Executor {
 fn process_error_or_missing_data(ledger: &Ledger, probe: &HealthProbe) -> Option<String> {
     let process_error = probe.process_error.clone();
     let missing_data = ledger.data.missing_data.as_ref();
-    let missing_data = missing_data.map(|why| format!("{why}; the node stays out of rotation"));
+    let missing_data = missing_data.map(|why| format!("{why}; the node is reported as not ready"));
     if probe.reports_healthy {
         process_error.or(missing_data)
     } else {

@@ -23,7 +23,7 @@ use crate::plans::data_policy::REPLICATED_WRITES;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct DataStatus {
-    /// The models that lack records since the last restart. They keep the node out of rotation.
+    /// The models that lack records since the last restart. If there are any, the node is not ready.
     pub missing: BTreeSet<String>,
     /// The `--accept-loss` models without which the host refused its last rollback.
     pub rollback_loses: BTreeSet<String>,

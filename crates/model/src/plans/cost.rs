@@ -9,16 +9,16 @@ use utoipa::ToSchema;
 use super::plan::Plan;
 use crate::base::ids::NodeName;
 
-/// The effect of a plan on availability: how many nodes were out of rotation, and for how long.
+/// The effect of a plan on availability: how many nodes were out of service, and for how long.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cost {
     /// When the first node was drained, in milliseconds on the cluster's run clock.
     #[serde(rename = "began_run_ms")]
     pub first_drain_run_ms: Option<u64>,
-    /// The longest time that any node was out of rotation, in milliseconds.
+    /// The longest time that any node was out of service, in milliseconds.
     #[serde(rename = "away_longest_ms")]
     pub longest_out_of_rotation_ms: u64,
-    /// The largest number of nodes that were out of rotation at the same time.
+    /// The largest number of nodes that were out of service at the same time.
     #[serde(rename = "away_most")]
     pub max_out_of_rotation: u32,
 }

@@ -20,7 +20,7 @@ pub enum Kind {
     Update,
     /// Restarts each node with its current binary and its latest settings.
     Restart,
-    /// Takes nodes out of rotation for host maintenance.
+    /// Drains nodes for host maintenance.
     Drain,
     /// Rolls back a plan that has ended. Each node returns to the previous binary that is stored on
     /// its host.

@@ -192,6 +192,6 @@ fn recheck_healthy_answer(context: &StepContext, work: &Work, probe: &HealthProb
         return answer;
     }
     let health = probe.describe();
-    let reason = format!("the node became unhealthy while returning to rotation: {health}");
+    let reason = format!("the node became unhealthy while returning to service: {health}");
     IntentResult::GrantReturned { reason }
 }

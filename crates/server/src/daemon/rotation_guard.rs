@@ -79,8 +79,8 @@ pub(crate) async fn run(
         };
         if switch.withhold(reason) {
             match reason {
-                Some(reason) => tracing::warn!(reason, "the node is kept out of rotation"),
-                None => tracing::info!("the node may return to rotation"),
+                Some(reason) => tracing::warn!(reason, "the node is reported as not ready"),
+                None => tracing::info!("the node may return to service"),
             }
         }
         if !has_caught_up && matches!(timeout(CHECK_INTERVAL, replica.read()).await, Ok(Ok(_))) {

@@ -362,7 +362,7 @@ async function nodeView(name) {
   const plan = plans.find(({ kind, nodes }) => kind === "update" && nodes.some(isThisNode));
   const progress = plan?.nodes.find(isThisNode);
   const health = node.healthy ? "Healthy" : capital(node.remarks.unwell ?? "unhealthy");
-  const rotation = node.ready && !node.drained ? "in rotation" : "out of rotation";
+  const rotation = !node.ready ? "not ready" : node.drained ? "drained" : "in service";
   const follower = node.voter ? "Follower" : "Learner";
   const previous = progress?.status === "Updated" ? progress.rollback_target?.version : null;
   const details = definitionList([

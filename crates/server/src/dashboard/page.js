@@ -293,7 +293,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
     const long = node.left_ms >= 1000 ? ` for another ${told(node.left_ms)}`
       : node.for_ms >= 1000 ? ` (${told(node.for_ms)})` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
-    const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? describeDaemon(node.node);
+    const title = { in: "In service", out: "Drained or not ready" }[balancer] ?? describeDaemon(node.node);
     const member = members.byName.get(node.node);
     const isLost = isUnreachable(node.node);
     const isLeader = member?.leads && !isLost && verdict !== "no_quorum";
@@ -323,7 +323,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
   $("legend").hidden = begins.length === 0;
   $("span").textContent = begins.length ? `Timeline (${told(until - from)}):` : "";
   const count = (answer) => nodes.filter((node) => (node.in_balancer ?? null) === answer).length;
-  const served = `${count(true)} of ${nodes.length} nodes in rotation`;
+  const served = `${count(true)} of ${nodes.length} nodes in service`;
   $("served").textContent = count(null) ? `At least ${served}; ${count(null)} unknown` : served;
 }
 

@@ -53,7 +53,7 @@ catalog! {
         NODE_DRAINED "node_drained" ["node"] "1 if a plan has drained the node";
         NODE_DRIFTED "node_drifted" ["node"] "1 if the node has an external change that has not been accepted";
         NODE_DATA_MISSING "node_data_missing" ["node"]
-            "Data models that lack records since the last restart, which keeps the node out of rotation";
+            "Data models that lack records since the last restart. If there are any, the node is not ready";
         NODE_DATA_LOST "node_data_lost" ["node"] "Losses of data that no operator has accepted or acknowledged";
         LAST_BACKUP "node_last_backup_timestamp_seconds" ["node"]
             "Unix time at which the last successful `node backup` began. Absent if there was none";

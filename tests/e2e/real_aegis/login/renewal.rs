@@ -128,7 +128,7 @@ async fn node_stays_in_rotation_while_its_certificate_changes() {
     let address: SocketAddr = node.client.address.parse().unwrap();
     let pid = find_database(&node.path("aegis-server").into(), address.port());
     stage::signal(pid.unwrap(), Signal::TERM);
-    await_status(&node, "in rotation; health unknown").await;
+    await_status(&node, "in service; health unknown").await;
     await_status(&node, "trusted.pem").await;
     assert!(!node.run(RESTART).await.status.success());
     let ready = http_client::get(&node.probes, "/ready", WAIT_TIMEOUT).await;

@@ -68,7 +68,7 @@ fn database_down_wait(
     // No plan can repair the daemon's own settings.
     if sample.is_health_unknown && sample.ready {
         wait.detail = format!(
-            "the health of the database on {} is unknown, and the node stays in rotation: {why}",
+            "the health of the database on {} is unknown, and the node stays in service: {why}",
             node.name
         );
         return wait;

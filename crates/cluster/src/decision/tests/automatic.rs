@@ -346,7 +346,7 @@ fn explain_lists_blockers_before_window_opens() {
     fixture.set_unhealthy(2, 1_000);
     assert_eq!(
         next_action(&fixture),
-        "it will not be rolled automatically: n2 is unhealthy, out of rotation or was changed externally"
+        "it will not be rolled automatically: n2 is unhealthy, is not ready or was changed externally"
     );
 }
 

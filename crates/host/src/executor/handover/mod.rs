@@ -356,7 +356,7 @@ impl Tracker {
             None if observed.is_serving => {
                 http.plan_hand_back(&own, peers, &facts.unavailable).await
             }
-            None => Err(anyhow!("the node is unhealthy or out of rotation")),
+            None => Err(anyhow!("the node is unhealthy, drained or not ready")),
         };
         let result = match planned {
             Ok(transfer) => {

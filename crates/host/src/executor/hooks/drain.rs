@@ -55,7 +55,7 @@ impl HookRunner {
         let problem = ProblemKind::UndrainHookFailed.because(&format!("{why:#}"));
         tracing::warn!(
             why = problem.text.as_str(),
-            "failed to announce that this node is back in rotation"
+            "failed to announce that this node is back in service"
         );
         *self.undrain_failure.locked() = Some((Instant::now(), problem));
     }

@@ -37,7 +37,7 @@ routes! {
     POST "/nodes/{node}/arm" Operator "Arm an observe-only node so that plans can act on it" arm;
     POST "/nodes/{node}/labels" Operator "Set or remove a node's labels" label;
     POST "/nodes/{node}/clear" Operator "Accept changes made to a node outside aegis-updates (drift)" clear;
-    POST "/nodes/{node}/undrain" Operator "Return a drained node to rotation, now or after a delay" undrain;
+    POST "/nodes/{node}/undrain" Operator "Return a drained node to service, now or after a delay" undrain;
     POST "/nodes/{node}/release-slot" Operator "Release the slot held by an unreachable host" release_slot;
     POST "/nodes/{node}/mark-down" Operator "Mark an unreachable host as down until further notice" mark_down;
     POST "/nodes/{node}/mark-up" Operator "Let a node that was marked down serve, whichever release it runs" mark_up;
