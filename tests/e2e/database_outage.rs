@@ -92,14 +92,18 @@ async fn short_outage_of_two_databases_is_tolerated() {
             .await
             .unwrap();
     }
+    let most_down = || {
+        let observations = observer.observations();
+        observations.max_unavailable(outage_start_ms, u64::MAX).0
+    };
     sleep(UNHEALTHY_TIME).await;
+    let is_observed = async || most_down() >= 2;
+    wait_until(WAIT_TIMEOUT, "the outage is observed", is_observed).await;
     // The restart clears the fault. A second crash would count as a crash loop.
     kill_restarted(&observer, &victims, &mut BTreeSet::new());
-    let (down, _) = observer
-        .observations()
-        .max_unavailable(outage_start_ms, u64::MAX);
     assert_eq!(
-        down, 2,
+        most_down(),
+        2,
         "exactly two databases must have been down at the same time"
     );
     assert_eq!(

@@ -25,6 +25,7 @@ use aegis_updates_node::host_machine::LaunchConfig;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;
+use aegis_updates_testbed::support::paced_clock::pace_clock;
 use aegis_updates_testbed::support::prerequisites::require_root;
 use aegis_updates_testbed::support::programs::Mount;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -234,12 +235,13 @@ fn read_only_directory_is_not_an_ownership_conflict() {
 
 /// A port can be bound with no owning process while the kernel tears down a killed database. The
 /// test reproduces this by leaving the listener in transit on a Unix socket.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn start_waits_for_ownerless_port() {
     // A child of another test would briefly own the listener.
     if passed_in_own_process() {
         return;
     }
+    pace_clock();
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, host.node.port.number)).unwrap();
     let (sender, other_end) = UnixStream::pair().unwrap();

@@ -4,7 +4,7 @@
 use aegis_updates_raft::network::{FaultAction, MessageKind};
 use aegis_updates_raft::store::{HostClock, SystemClock};
 
-use super::network::cluster_with_faults;
+use super::network::stable_cluster_with_faults;
 use super::support::{assert_converged, eventually, put};
 
 /// How many heartbeats the leader sends, to both followers, while member 3 receives no entries.
@@ -13,7 +13,7 @@ const OUTAGE_HEARTBEATS: usize = 60;
 /// If the member recorded the arrival time and then won an election, it would see no outage.
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_replicated_after_an_outage_keeps_its_time() {
-    let (_cluster, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = stable_cluster_with_faults().await;
     faults.set(Some(|_, to, kind| match (to, kind) {
         (3, MessageKind::Append) => FaultAction::Refuse,
         _ => FaultAction::Pass,

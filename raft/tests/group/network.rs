@@ -331,7 +331,17 @@ impl Faults for FaultInjector {
 
 /// Starts a three-member cluster whose messages pass through a `FaultInjector`.
 pub async fn cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
-    let mut cluster = TestCluster::new();
+    form_with_faults(TestCluster::new()).await
+}
+
+/// Like `cluster_with_faults`, for a test that needs no election. A pause cannot depose member 1.
+pub async fn stable_cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
+    form_with_faults(TestCluster::with_long_leases()).await
+}
+
+async fn form_with_faults(
+    mut cluster: TestCluster,
+) -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
     let faults = FaultInjector::install(&mut cluster);
     let hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
@@ -423,7 +433,7 @@ async fn isolated_follower_does_not_depose_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_request_times_out() {
-    let (_cluster, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = stable_cluster_with_faults().await;
     faults.drop_if(|_, _, kind| kind == MessageKind::Application);
     let limit = Duration::from_millis(300);
     let client = hosts[1].member.peer_client();

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::network::{FaultInjector, cluster_with_faults, get_from_member_1};
+use crate::network::{FaultInjector, get_from_member_1, stable_cluster_with_faults};
 use crate::support::{
     Host, LONG_TIMEOUT, TestCluster, assert_converged, eventually, identity, put, wait_until_leader,
 };
@@ -229,7 +229,7 @@ async fn membership_is_loaded_before_the_startup_check() {
 /// The process that ran on the old copy sent a report, which arrives after the current store is back.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_report_does_not_leave_a_current_member_marked() {
-    let (mut cluster, faults, mut hosts) = cluster_with_faults().await;
+    let (mut cluster, faults, mut hosts) = stable_cluster_with_faults().await;
     // Afterwards, neither member has anything new to report.
     for id in [3, 2] {
         restart_and_report(&mut cluster, &mut hosts[id - 1]).await;
@@ -247,7 +247,7 @@ async fn late_report_does_not_leave_a_current_member_marked() {
 /// Member 3 never sees the number rise in a report, as if a vote had delivered that number first.
 #[tokio::test(flavor = "multi_thread")]
 async fn current_store_is_recognized_without_a_higher_report() {
-    let (mut cluster, faults, mut hosts) = cluster_with_faults().await;
+    let (mut cluster, faults, mut hosts) = stable_cluster_with_faults().await;
     let backup = copy_of(&cluster.store_dir(2));
     put_via_leader(&[&hosts[0]], "admin", "revoked").await;
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;

@@ -322,8 +322,9 @@ async fn frozen_members_leave_time_for_a_local_read() {
     assert!(nodes.unwrap().nodes.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_that_cannot_be_sent_has_no_unknown_outcome() {
+    pace_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let client = Client::new(ClientSettings {

@@ -65,13 +65,14 @@ mod tests {
     use super::*;
 
     /// Each file has a database's name, its text and its age in seconds.
-    fn digest_of(files: &[(&str, &str, u64)]) -> Option<Digest> {
+    fn digest_of(files: &[(&str, &str, i64)]) -> Option<Digest> {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("databases")).unwrap();
         for (database, text, age) in files {
             let path = directory.path().join(file_of(database));
             fs::write(&path, text).unwrap();
-            let modified = UNIX_EPOCH + Duration::from_millis(unix_ms() - age * 1000);
+            let modified_unix_ms = unix_ms().saturating_add_signed(-age * 1000);
+            let modified = UNIX_EPOCH + Duration::from_millis(modified_unix_ms);
             let file = fs::File::open(path).unwrap();
             file.set_modified(modified).unwrap();
         }
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn fresh_abandoned_empty_or_missing_files_have_no_digest() {
-        for second in [("shop", "[2]", 0), ("shop", "[2]", 600), ("shop", "", 10)] {
+        // A time in the future counts as an age of zero, even if the test pauses.
+        for second in [("shop", "[2]", -60), ("shop", "[2]", 600), ("shop", "", 10)] {
             let digest = digest_of(&[("default", "[1]", 10), second]);
             assert_eq!(digest, None, "{second:?}");
         }
