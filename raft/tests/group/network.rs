@@ -518,7 +518,7 @@ async fn a_members_name_with_another_key_is_refused() {
 /// Simulates followers that are distant or have busy disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_that_take_longer_than_a_heartbeat_are_committed() {
-    let (_cluster, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = stable_cluster_with_faults().await;
     faults.set(Some(|_, _, kind| match kind {
         MessageKind::Append => FaultAction::Delay(Duration::from_millis(2 * TIMING.heartbeat_ms)),
         _ => FaultAction::Pass,
