@@ -410,6 +410,10 @@ case_replacement() { # [old-address]
     cat "$LAB/commands"
     (($(wc -l < "$LAB/commands") <= 4)) || fail 'the replacement took more than four commands'
     expect_no_plain_secret $new
+
+    step 'a repeated restore names the same rows'
+    refuse_without_consent $new /var/admin/archive
+    exits 0 'items has 5 fewer rows than on db1' try_restore $new /var/admin/archive "${consent[@]}"
 }
 
 case_faults() { # GROUP...
@@ -575,6 +579,16 @@ faults_restore() {
     exec {pipe}>&-
     expect_no_trace
     expect_status_ok 1
+    expect_records 1 1
+
+    step 'a suspended command does not block a restart'
+    start_restore_until_unpacking
+    signal_command STOP
+    exits 0 '' au 1 restart --yes --timeout 90s "${QUICK[@]}"
+    # nsenter has suspended itself together with the command.
+    pkill -CONT -P "$command_job"
+    finish 5 'nothing was restored'
+    exec {pipe}>&-
     expect_records 1 1
 
     step 'a restore with --accept-loss keeps the replaced files as a copy'

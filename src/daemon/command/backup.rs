@@ -211,11 +211,7 @@ pub(super) async fn restore(args: RestoreArgs, mut globals: Globals) -> Result<E
     let ran = args
         .run_plan(globals, node.name(), &manifest.copy(), &description)
         .await;
-    let exit = ran.map_err(|failure| failure.report())?;
-    if exit == Exit::Reached {
-        name_missing_rows(&node).await;
-    }
-    Ok(exit)
+    ran.map_err(|failure| failure.report())
 }
 
 /// Prints the `roll` that installs the archive's own binary, unless the node runs that already.
@@ -247,29 +243,6 @@ async fn advise_roll(node: &Node, manifest: &Manifest, args: &RestoreArgs) {
         manifest.sha256,
         shell_quote(version),
     );
-}
-
-async fn name_missing_rows(node: &Node) {
-    let compared = async {
-        Connection::open(&node.directory)
-            .await?
-            .compare_rows()
-            .await
-    };
-    match compared.await {
-        Ok(differences) if differences.is_empty() => {}
-        Ok(differences) => {
-            note!(
-                "warning: Aegis does not replicate the SQL writes since the backup again. On {}:",
-                node.name()
-            );
-            differences.iter().for_each(|it| note!("  - {it}"));
-            note!("To copy the missing rows, see docs/guides/backups.md");
-        }
-        Err(why) => note!(
-            "warning: the tables were not compared with the peers': {why}. Run `aegis-updates doctor`"
-        ),
-    }
 }
 
 /// Waits until the daemon begins the command's work.

@@ -166,12 +166,6 @@ impl Connection {
         self.finish().await
     }
 
-    /// Describes how the node's SQL tables differ from its peers'.
-    pub async fn compare_rows(mut self) -> Result<Vec<String>, Error> {
-        self.request(&Request::CompareRows).await?;
-        self.response().await
-    }
-
     async fn finish(&mut self) -> Result<(), Error> {
         // If the daemon has just ended the exchange, its response has the reason.
         let _ = self.request(&Written).await;

@@ -4,7 +4,6 @@
 //! |---|---|---|---|
 //! | `BackUp` | `Begun`, `Snapshot` | Writes the archive, `Written` | `()` once the copy is deleted |
 //! | `Restore` | `Begun`, `Target` | Unpacks the archive, `Written` | `()` if a restart can restore it |
-//! | `CompareRows` | The differences | | |
 //!
 //! The daemon sends each message as a `Result`, and an error ends the exchange at any point. Both sides
 //! are the same binary, except between an upgrade of the package and the daemon's restart.
@@ -16,6 +15,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{BackupError, Reading};
 use aegis_updates_model::plans::data_policy::DataPolicy;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -31,7 +31,6 @@ use crate::protection::secrets::encryption::ExportKey;
 pub(crate) enum Request {
     BackUp,
     Restore(Box<RestoreRequest>),
-    CompareRows,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -137,6 +136,13 @@ impl Connection {
     pub(crate) async fn reply(&mut self, message: &impl Serialize) -> Result<(), BackupError> {
         let sent = self.send(&Ok::<_, BackupError>(message)).await;
         sent.map_err(|_| BackupError::Abandoned)
+    }
+
+    /// For the daemon: continues the command, in case the operator has suspended it.
+    pub(crate) fn resume_command(&self) -> io::Result<()> {
+        let pid = self.writer.as_ref().peer_cred()?.pid();
+        let pid = pid.and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
+        Ok(kill_process(pid, Signal::CONT)?)
     }
 
     /// For the daemon: returns the command's next message.

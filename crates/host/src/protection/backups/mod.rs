@@ -160,11 +160,6 @@ async fn respond(protector: &Protector, mut connection: Connection) {
         Ok(Request::Restore(request)) => {
             Box::pin(restore::run(protector, &mut connection, *request)).await;
         }
-        Ok(Request::CompareRows) => {
-            let _ = connection
-                .send(&restore::compare_rows(protector).await)
-                .await;
-        }
         Err(error) => tracing::debug!(%error, "a backup command has sent no request"),
     }
 }

@@ -18,10 +18,9 @@ use crate::archive::format::{Attachment, Memory};
 use crate::archive::protocol::{Begun, Connection, RestoreRequest, Target, Written};
 use crate::helper::Job;
 use crate::helper::file_jobs::{FileJob, Location};
-use crate::protection::peers::peer_arguments;
+use crate::protection::Protector;
 use crate::protection::session::Session;
 use crate::protection::state::State;
-use crate::protection::{Protector, rows};
 
 /// The models that a new node has without any client's write.
 const ACCOUNT_MODELS: [&str; 2] = ["users", "roles"];
@@ -39,8 +38,13 @@ pub(super) async fn run(
                 why = protector.await_claim(Claim::Restart) => Err(why),
             };
             if checked.is_err() {
-                // The command may hold the lock on the copies until it has this response.
-                let _ = connection.send(&checked).await;
+                // The command may hold the lock on the copies until it has read this response, and a
+                // restart needs that lock.
+                if connection.send(&checked).await.is_ok()
+                    && let Err(error) = connection.resume_command()
+                {
+                    tracing::warn!(%error, "cannot signal `node restore`");
+                }
                 discard(protector, location, copy).await;
                 return clean_up(protector).await;
             }
@@ -129,23 +133,6 @@ async fn discard(protector: &Protector, location: Location, copy: CopyId) {
     if let Err(why) = helper.run::<()>(Job::Files(location, job)).await {
         tracing::warn!(%why, "cannot delete an unpacked archive");
     }
-}
-
-/// Describes how the node's tables differ from its peers', if they replicate to it.
-pub(super) async fn compare_rows(protector: &Protector) -> Result<Vec<String>, BackupError> {
-    let site = &protector.site;
-    let state = State::load(&site.helper).await?;
-    let has_peers = !peer_arguments(state.last_launch()).is_empty();
-    if !has_peers || site.adapter.accepts_replication().await == Some(false) {
-        return Ok(Vec::new());
-    }
-    let aegis = site.adapter.as_aegis()?;
-    let comparison = rows::compare_all(aegis, &site.address, &site.link.peers()).await;
-    Ok(comparison
-        .findings()
-        .iter()
-        .map(ToString::to_string)
-        .collect())
 }
 
 impl Session<'_> {

@@ -25,6 +25,7 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::longest_wait;
 use aegis_updates_node::data::replication::{Note, pauses_plan};
+use aegis_updates_node::data::row_gaps::RowGaps;
 use aegis_updates_node::host_machine::DataOutcome;
 
 use super::FenceControl;
@@ -185,7 +186,14 @@ impl FenceControl {
             if !listener.peers.is_empty() {
                 // `row_gaps` has each table's difference in rows from each peer, from before the restart.
                 // If a table has fallen further behind, the node has missed writes despite the listener.
-                row_findings = compare_for_plan(&self.site, row_gaps).await.findings();
+                // After a restore, the operator needs to know every difference.
+                let plan = self.site.link.active_plan();
+                let known = if plan.is_some_and(|it| it.restores_copy) {
+                    &RowGaps::default()
+                } else {
+                    row_gaps
+                };
+                row_findings = compare_for_plan(&self.site, known).await.findings();
             }
         } else {
             // No restart has held the listener. But the listener also runs during a drain without a

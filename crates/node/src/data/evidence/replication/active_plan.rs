@@ -22,6 +22,8 @@ pub struct ActivePlan {
     pub is_node_in_progress: bool,
     /// The plan is a drain: an operator stops and starts the database, and the host does not.
     pub is_drain: bool,
+    /// The plan restores a copy or an archive of the data directory.
+    pub restores_copy: bool,
 }
 
 impl ActivePlan {
@@ -48,6 +50,7 @@ impl ActivePlan {
             defers_reports: plan.is_advancing() && plan.can_roll_back(),
             is_node_in_progress: plan.nodes.get(node).is_some_and(is_granted),
             is_drain,
+            restores_copy: plan.data.iter().any(|it| it.restore_copy.is_some()),
         })
     }
 
