@@ -37,7 +37,8 @@ MERGED = {"vault", "shield"}
 SECRET_MARKER = "hush7f3a9c51"
 REWRITERS = 2
 BALLAST_RECORDS_PER_MEGABYTE = 4
-BALLAST_FILE_MEGABYTES = 300
+# Aegis 0.3.0 cannot load a compressed collection of more than 64 MiB of JSON, and Base64 adds a third.
+BALLAST_FILE_MEGABYTES = 40
 
 
 class Record(NamedTuple):

@@ -86,6 +86,10 @@ install_package() { # HOST
 wipe() { # HOST
     # The shell would report the killed job.
     lab_cut "$1" 2> /dev/null
+    reinstall "$1"
+}
+
+reinstall() { # STOPPED_HOST
     rm -rf "$LAB/$1/upper" "$LAB/$1/work"
     cp -a "$LAB/$1/new" "$LAB/$1/upper"
     (lab_boot "$1")
@@ -394,7 +398,7 @@ case_replacement() { # [old-address]
     lab_cut 3 2> /dev/null
     write_some 1 --models sql
     within 40 client check 2 "$LAB/db1.log" --models sql || fail 'db2 lacks the new rows'
-    if [ "${1:-}" = old-address ]; then new=3; wipe 3; else members=(1 2 4); fi
+    if [ "${1:-}" = old-address ]; then new=3; reinstall 3; else members=(1 2 4); fi
     start_peer $new
     send_archive $new archive
 

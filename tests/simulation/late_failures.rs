@@ -305,7 +305,7 @@ fn rare_cases_pass() {
     crate::assert_rare_seeds(&[
         (late, 51, "a rollback restores a torn file"),
         (late, 210, "the printed rollback is refused twice"),
-        (late, 1229, "a client empties the vault before its crash"),
+        (late, 3868, "a client empties the vault before its crash"),
     ]);
 }
 

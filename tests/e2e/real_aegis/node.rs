@@ -101,7 +101,7 @@ environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
 
     pub async fn launch(mut self, release: &Release) -> Self {
         release.copy(&self.path("aegis-server")).await.unwrap();
-        fs::create_dir(self.path("data")).unwrap();
+        fs::create_dir_all(self.path("data")).unwrap();
         let config = self.path("config.toml");
         fs::write(&config, &self.config).unwrap();
         let init = format!("cluster init --config {}", config.display());

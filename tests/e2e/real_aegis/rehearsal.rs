@@ -4,22 +4,25 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use aegis_updates_host_database::store_paths;
+use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 use super::node::{Node, PLAN_FLAGS};
 use super::traffic::Model;
 use super::{CONVERTED, NEW, OLD, WILL_CONVERT, prebuilt_server, seed};
-use crate::data_loss::assert_output;
+use crate::data_loss::{FAILED, assert_output};
 
 async fn start_node() -> Node {
     let node = Node::start(&prebuilt_server(OLD)).await;
     seed(std::slice::from_ref(&node.client), &[Model::Documents]).await;
-    wait_until(WAIT_TIMEOUT, "the cluster is OK", async || {
-        node.run_json("status").await["verdict"] == "ok"
-    })
-    .await;
+    await_ok(&node).await;
     node
+}
+
+async fn await_ok(node: &Node) {
+    let is_ok = async || node.run_json("status").await["verdict"] == "ok";
+    wait_until(WAIT_TIMEOUT, "the cluster is OK", is_ok).await;
 }
 
 /// Returns the `oom_score_adj` of a trial's process that has this file in its data directory.
@@ -100,4 +103,42 @@ async fn combined_output_has_each_finding_once() {
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     assert_eq!(words.matches("unclaimed.bin").count(), 1, "{text}");
     assert!(!words.contains(WILL_CONVERT), "{text}");
+}
+
+/// Starts a node with a collection of 69 MB. Aegis 0.3.0 compresses it, and can then no longer load it.
+async fn start_with_large_collection(release: &Release) -> Node {
+    let node = Node::configure("127.0.0.1", &[], false);
+    let document =
+        |id| serde_json::json!({ "_id": format!("d{id}"), "text": "a".repeat(1_000_000) });
+    let documents = serde_json::to_vec(&Vec::from_iter((0..69).map(document))).unwrap();
+    fs::create_dir_all(node.path("data/documents")).unwrap();
+    fs::write(node.path("data/documents/large.json"), documents).unwrap();
+    let node = node.launch(release).await;
+    await_ok(&node).await;
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn release_that_cannot_load_what_it_saves_is_refused() {
+    let node = start_with_large_collection(&prebuilt_server(OLD)).await;
+    let binary = fs::read(prebuilt_server(NEW).path).unwrap();
+    let refused = node.roll("good", &binary, "").await;
+    assert_output(&refused, FAILED, &["documents/large.json"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn drain_needs_consent_if_the_next_start_would_skip_a_file() {
+    let node = start_with_large_collection(&prebuilt_server(NEW)).await;
+    let is_compressed = async || {
+        let file = fs::read(node.path("data/documents/large.json")).unwrap();
+        file.starts_with(b"NCZL")
+    };
+    wait_until(WAIT_TIMEOUT, "the first save has ended", is_compressed).await;
+    let drain = "node drain n1 --reason patch --wait --allow-downtime --drain-grace 0s";
+    let refusal = ["documents/large.json", "--accept-loss documents"];
+    assert_output(&node.run(drain).await, FAILED, &refusal);
+    let accepted = node.run(&format!("{drain} --accept-loss documents")).await;
+    assert_output(&accepted, 0, &["n1 is drained"]);
 }

@@ -24,7 +24,7 @@ impl Executor {
         let Some(protector) = &self.protector else {
             return Ok(());
         };
-        Box::pin(reboot::check_stop(protector, &DataPolicy::default()))
+        reboot::check_stop_without_trial(protector, &DataPolicy::default())
             .await
             .map(drop)
     }

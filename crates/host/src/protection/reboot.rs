@@ -2,7 +2,7 @@
 //! node, `prepare` runs these steps at the end of the drain:
 //!
 //! 1. `check_stop` refuses if a stop would lose data that `--accept-loss` (the *consent*) does not
-//!    cover.
+//!    cover. It includes a trial of the database's next start.
 //! 2. `store_writes` starts the listener, which stores the peers' writes while the database is down.
 //! 3. `export` saves the secrets, which Aegis forgets when it restarts, and lists what a reboot
 //!    still loses.
@@ -54,7 +54,7 @@ pub(crate) async fn prepare(
     let steps = async {
         match restore_target {
             Some(target) => Box::pin(prepare_restore(protector, target)).await,
-            None => prepare_stop(protector, &policy).await,
+            None => prepare_stop(protector, &policy, time_limit.as_duration() / 2).await,
         }
     };
     let Ok(prepared) = timeout(time_limit.as_duration(), steps).await else {
@@ -64,8 +64,12 @@ pub(crate) async fn prepare(
     prepared
 }
 
-async fn prepare_stop(protector: &Protector, policy: &DataPolicy) -> Result<EffectOutput, Failure> {
-    let accepted_losses = Box::pin(check_stop(protector, policy))
+async fn prepare_stop(
+    protector: &Protector,
+    policy: &DataPolicy,
+    trial_limit: Duration,
+) -> Result<EffectOutput, Failure> {
+    let (accepted_losses, unrehearsed) = Box::pin(rehearse_stop(protector, policy, trial_limit))
         .await
         .map_err(check_failure)?;
     let holds_writes = Box::pin(store_writes(protector, policy))
@@ -79,7 +83,28 @@ async fn prepare_stop(protector: &Protector, policy: &DataPolicy) -> Result<Effe
     outcome
         .notes
         .extend(accepted_losses.iter().map(NodeFinding::from));
+    if let Some(note) = unrehearsed {
+        outcome.outlook = outcome.outlook.max(Some(note.outlook()));
+        outcome.notes.push(NodeFinding::notice(note));
+    }
     Ok(EffectOutput::Data(outcome))
+}
+
+/// Runs `check_stop` with a trial. A host must be drainable even if it lacks the memory or the time for a
+/// trial, so this then decides without one, and also returns a note with the cause.
+async fn rehearse_stop(
+    protector: &Protector,
+    policy: &DataPolicy,
+    limit: Duration,
+) -> Result<(Vec<Finding>, Option<RebootNote>), Objection> {
+    let why = match timeout(limit, check_stop(protector, policy)).await {
+        Ok(Err(Objection::NotRehearsed(why))) => why,
+        Ok(Err(failure @ Objection::DoesNotStart { .. })) => DataError::failed(failure.to_string()),
+        Ok(decided) => return Ok((decided?, None)),
+        Err(_) => DataError::failed(format!("it took over {}s", limit.as_secs())),
+    };
+    let findings = check_stop_without_trial(protector, policy).await?;
+    Ok((findings, Some(RebootNote::NotRehearsed(why))))
 }
 
 /// Checks the consent and exports the secrets, before a database backup is restored. `target` is the
@@ -147,16 +172,24 @@ fn export_failure(why: DataError) -> Failure {
 }
 
 /// Decides whether an operator may stop the database, and returns the losses that `policy` accepts.
-/// Both a drain and its preview call this.
-pub(crate) async fn check_stop(
-    protector: &Protector,
-    policy: &DataPolicy,
-) -> Result<Vec<Finding>, Objection> {
+async fn check_stop(protector: &Protector, policy: &DataPolicy) -> Result<Vec<Finding>, Objection> {
     if !may_hold_secrets(&protector.site).await {
         return Ok(Vec::new());
     }
     let mut session = Session::begin_without_adopting(protector).await?;
     procedure::check_stop(&mut session, policy).await
+}
+
+/// Like `check_stop`, but quick enough for a drain's preview.
+pub(crate) async fn check_stop_without_trial(
+    protector: &Protector,
+    policy: &DataPolicy,
+) -> Result<Vec<Finding>, Objection> {
+    let policy = DataPolicy {
+        skip_rehearsal: true,
+        ..policy.clone()
+    };
+    Box::pin(check_stop(protector, &policy)).await
 }
 
 /// Starts the listener if peers replicate to the node, and returns whether it runs. If the listener

@@ -40,7 +40,7 @@ pub(super) use self::expiry::Reachable;
 pub(super) use self::other_files::finished_trial;
 use self::proposal::{Proposal, keep_files};
 pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
-use crate::data::evidence::{Facts, Situation, Stop, lost_with_process};
+use crate::data::evidence::{Facts, Situation, Stop, lost_at_next_start, lost_with_process};
 
 /// What a task restores.
 #[derive(Debug, PartialEq, Eq)]
@@ -99,6 +99,7 @@ pub(super) fn decide_after_stop(facts: &Facts, start: &Start) -> Result<Start, S
 pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
     let erased = match facts.layout.storage {
         Storage::Memory => without_directory(facts)?,
+        Storage::Directory if !facts.task.policy.skip_rehearsal => lost_at_next_start(facts)?,
         Storage::Directory | Storage::Unknown => Vec::new(),
     };
     let losses = add_exit_losses(facts, erased, None);

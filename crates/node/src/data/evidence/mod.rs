@@ -27,6 +27,7 @@ mod forecast;
 pub mod level_tables;
 pub mod missed_writes;
 pub mod outage;
+mod own_files;
 mod questions;
 mod renamed_tables;
 pub mod replication;
@@ -39,11 +40,14 @@ mod unreadable;
 mod unsaved;
 mod without_trial;
 
-use aegis_updates_model::data::{DataError, Finding, Loss, Objection, Read, Reading, models_of};
+use aegis_updates_model::data::{
+    DataError, Finding, Loss, Objection, Read, Reading, merge, models_of,
+};
 use aegis_updates_model::plans::version;
 
 pub(super) use self::facts::{Answers, Facts, Live, Stage};
 pub(super) use self::file_risks::{Risk, Rollback, collapsed, filled_entries};
+pub(super) use self::own_files::lost_at_next_start;
 pub(super) use self::questions::{Question, Stop};
 pub(super) use self::restore_cost::cost_of_restore;
 pub(super) use self::situation::Situation;
@@ -108,6 +112,8 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         let before_update = facts.counted().or(writer);
         let forecast = forecast::rollback(facts, before_update, target, trial.rollback)?;
         findings.extend(forecast);
+        let lost_later = own_files::lost_at_second_start(facts, target, trial.rollback)?;
+        shortfall.unreadable = merge(shortfall.unreadable, lost_later);
     }
     findings.extend(pair.iter().flat_map(uncompared_values));
     // A trial proves nothing about a torn model. An update may proceed anyway, because it is checked

@@ -17,7 +17,7 @@ use crate::data::evidence::{Facts, Stage};
 
 /// Fails if stopping the database would lose data that `policy` does not accept. Otherwise returns the
 /// findings for the operator, including the accepted losses. It changes no stored state and does not
-/// restart the database, so a preview can call it.
+/// restart the database, so a preview can call it. Unless `policy` skips the rehearsal, it runs a trial.
 pub async fn check_stop(
     host: &mut impl DataHost,
     policy: &DataPolicy,

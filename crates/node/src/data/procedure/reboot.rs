@@ -27,6 +27,8 @@ pub enum RebootNote {
     NotExported(DataError),
     #[error("a reboot may lose the shield's settings, which were not exported: {0}")]
     SettingsNotExported(DataError),
+    #[error("a reboot may lose data, because the database's next start was not rehearsed: {0}")]
+    NotRehearsed(DataError),
     #[error(
         "a reboot loses all data that was not exported, because the database runs without --data-dir"
     )]
