@@ -281,6 +281,7 @@ fn report(consequence: &str, error: &Error) -> Exit {
         },
         Error::Write(_) | Error::Host(_) => Exit::Internal,
         Error::InvalidRecipient
+        | Error::MixedRecipients
         | Error::Recipients(_)
         | Error::NotAFile(_)
         | Error::InvalidIdentity(_) => Exit::Usage,

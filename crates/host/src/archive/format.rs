@@ -134,7 +134,10 @@ pub(super) fn encryptor(recipients: &[Recipient]) -> Result<age::Encryptor, Erro
         Recipient::Classic(key) => key as &dyn age::Recipient,
         Recipient::PostQuantum(key) => &**key,
     });
-    Ok(age::Encryptor::with_recipients(recipients)?)
+    age::Encryptor::with_recipients(recipients).map_err(|error| match error {
+        age::EncryptError::IncompatibleRecipients { .. } => Error::MixedRecipients,
+        other => other.into(),
+    })
 }
 
 /// The files and directories of a copy, each directory before its entries.
@@ -216,10 +219,18 @@ pub struct Archive {
 impl Archive {
     /// `identity_file` has the private keys, as `age-keygen` writes them.
     pub fn open(path: &Path, identity_file: &Path) -> Result<Self, Error> {
-        let keys = files::read_text(identity_file).map_err(io_context("read", identity_file))?;
+        let keys = files::read_pem(identity_file).map_err(io_context("read", identity_file))?;
+        // A key that was pasted from a password manager often has spaces around it.
+        let keys = Vec::from_iter(keys.lines().map(str::trim)).join("\n");
         let invalid = || Error::InvalidIdentity(identity_file.to_owned());
         let keys = age::IdentityFile::from_buffer(keys.as_bytes()).map_err(|_| invalid())?;
         let keys = keys.into_identities().map_err(|_| invalid())?;
+        if keys.is_empty() {
+            return Err(invalid());
+        }
+        if path.is_dir() {
+            return Err(io_context("open", path)(io::ErrorKind::IsADirectory.into()).into());
+        }
         let file = File::open(path).map_err(io_context("open", path))?;
         let decryptor = age::Decryptor::new_buffered(BufReader::with_capacity(BUFFER_BYTES, file))?;
         let mut rest = decryptor.decrypt(keys.iter().map(|it| &**it as &dyn age::Identity))?;

@@ -40,6 +40,8 @@ pub enum Error {
     Refused(Box<BackupError>),
     #[error("a recipient must be a public key of age, which begins with age1")]
     InvalidRecipient,
+    #[error("the recipients must be all post-quantum keys or all classic keys")]
+    MixedRecipients,
     #[error("cannot encrypt to these recipients: {0}")]
     Recipients(#[from] age::EncryptError),
     #[error("{} is neither a file nor a directory; to write to standard output, pass -", .0.display())]

@@ -181,17 +181,48 @@ fn wrong_key_and_other_files_are_named_as_such() {
 }
 
 #[test]
-fn key_file_may_have_a_byte_order_mark_and_crlf() {
+fn key_file_may_have_a_byte_order_mark_spaces_and_crlf() {
     let sample = Sample::new();
     let key = fs::read_to_string(sample.path("key")).unwrap();
     fs::write(
         sample.path("key"),
-        format!("\u{feff}# created today\r\n{key}\r\n"),
+        format!("\u{feff}# created today\r\n  {key} \r\n \r\n"),
     )
     .unwrap();
     assert!(Archive::open(&sample.path("archive"), &sample.path("key")).is_ok());
     let error = key.parse::<Recipient>().err().unwrap();
     assert!(!error.to_string().contains("SECRET"), "{error}");
+}
+
+#[test]
+fn key_file_without_a_key_is_named_as_such() {
+    let sample = Sample::new();
+    let encrypted = sample.encrypt(&[b'x'; 200]);
+    for content in [b"".as_slice(), b"# only a comment\n", &encrypted] {
+        fs::write(sample.path("key"), content).unwrap();
+        let opened = Archive::open(&sample.path("archive"), &sample.path("key"));
+        assert!(matches!(opened, Err(Error::InvalidIdentity(_))));
+    }
+}
+
+#[test]
+fn directory_is_not_called_a_damaged_archive() {
+    let sample = Sample::new();
+    let opened = Archive::open(&sample.path("copy"), &sample.path("key"));
+    let error = opened.err().unwrap().to_string();
+    assert!(error.contains("is a directory"), "{error}");
+}
+
+#[test]
+fn post_quantum_recipient_works_only_without_classic_ones() {
+    let key = age::pq::Identity::generate().to_public().to_string();
+    let key: Recipient = key.parse().unwrap();
+    assert!(format::encryptor(std::slice::from_ref(&key)).is_ok());
+    let mixed = [key, Recipient::Classic(Identity::generate().to_public())];
+    assert!(matches!(
+        format::encryptor(&mixed),
+        Err(Error::MixedRecipients)
+    ));
 }
 
 #[test]
