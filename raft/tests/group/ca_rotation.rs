@@ -8,12 +8,14 @@ use aegis_updates_raft::pki::{Authority, Credentials};
 use http::StatusCode;
 
 use crate::network::{get_from_member_1, outsider};
+use crate::paced_clock::pace_clock;
 use crate::support::{
     CLUSTER, LONG_TIMEOUT, TestCluster, assert_converged, credentials, eventually, now, payload,
 };
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn ca_rotation_under_load_locks_out_the_old_ca() {
+    pace_clock();
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(3).await;
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;

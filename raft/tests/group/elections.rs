@@ -10,6 +10,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use crate::network::{FaultInjector, cluster_with_faults, send_vote};
+use crate::paced_clock::pace_clock;
 use crate::support::{
     Host, LONG_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put, wait_until_leader,
 };
@@ -17,8 +18,9 @@ use crate::support::{
 /// The upper limit of the adaptive election timeout.
 const ADAPTIVE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn election_timeout_grows_after_a_heartbeat_gap() {
+    pace_clock();
     let fixed_timeout_max = Duration::from_millis(2 * TIMING.election_max_ms);
     assert!(fixed_timeout_max < ADAPTIVE_TIMEOUT_MAX);
     let (_cluster, faults, hosts) = cluster_with_faults().await;

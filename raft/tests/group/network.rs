@@ -23,6 +23,7 @@ use serde::Serialize;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
+use crate::paced_clock::pace_clock;
 use crate::support;
 use crate::support::{
     CLUSTER, Host, KvApplication, LONG_TIMEOUT, TIMING, TestCluster, assert_converged,
@@ -410,8 +411,9 @@ async fn leader_that_cannot_receive_pauses_replication() {
 
 /// Pre-vote must keep an isolated member from raising its term and deposing the leader when it
 /// reconnects.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn isolated_follower_does_not_depose_the_leader() {
+    pace_clock();
     let (_cluster, faults, hosts) = cluster_with_faults().await;
     let term = hosts[0].member.view().term;
     faults.drop_if(|from, to, _| from == 3 || to == 3);
