@@ -69,9 +69,16 @@ impl Secrets {
     /// Returns a warning while an import is due after a restart outside a plan. Such a restart does not
     /// shut clients out, so they can request a secret before it is imported.
     pub(crate) fn describe_due_import(&self) -> Option<String> {
-        let state = self.state_file.published()?;
-        let carry = state.records.carry_between_restarts()?;
-        has_secrets_to_import(carry).then(|| {
+        // After a reboot, the database can serve before the state is read, or has the shutdown's export.
+        let has_stop_export = stop_export::path(&self.site.helper).exists();
+        let is_due = match self.state_file.published() {
+            None => has_stop_export,
+            Some(state) => {
+                let carry = state.records.carry_between_restarts()?;
+                has_secrets_to_import(carry) || (has_stop_export && running_holder(carry).is_none())
+            }
+        };
+        is_due.then(|| {
             "the daemon is importing the secrets from before a restart. Until it has finished, clients get \
              404 for some of them"
                 .to_owned()
