@@ -67,6 +67,7 @@ pub(crate) fn host_working_wait(
         let until = plan.drain_expiry.map_or(0, |until| until.run_ms);
         let left_ms = until.saturating_sub(state.run_ms());
         return match (is_reachable(view, &node.name), left_ms) {
+            (true, 0) => wait_reasons::drain_ending(&node.name),
             (true, _) => wait_reasons::drained(&node.name, left_ms),
             (false, 0) => unreachable_wait(state, view, plan, &node.name),
             (false, _) => wait_reasons::drained_and_unreachable(&node.name, left_ms),

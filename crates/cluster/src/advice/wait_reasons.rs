@@ -251,6 +251,11 @@ pub(crate) fn drained(node: &NodeName, left_ms: u64) -> Wait {
         )
 }
 
+/// The drain has expired or was ended, and the host has yet to report that.
+pub(crate) fn drain_ending(node: &NodeName) -> Wait {
+    Wait::transient("drained", node, format!("{node} is returning to service"))
+}
+
 /// Like `drained`, while the host is presumably down for its maintenance.
 pub(crate) fn drained_and_unreachable(node: &NodeName, left_ms: u64) -> Wait {
     Wait {

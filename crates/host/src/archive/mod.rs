@@ -38,7 +38,9 @@ pub enum Error {
     Disconnected(io::Error),
     #[error(transparent)]
     Refused(Box<BackupError>),
-    #[error("a recipient must be a public key of age, which begins with age1")]
+    #[error(
+        "a recipient is not a valid public key of age; `age-keygen -y FILE` prints the one for a key file"
+    )]
     InvalidRecipient,
     #[error("the recipients must be all post-quantum keys or all classic keys")]
     MixedRecipients,
