@@ -121,6 +121,13 @@ expect_secrets() { within 60 all_up; each_node within 40 has_secrets; }
 expect_ok() { within 60 status_has ^OK; sleep 3; status_has ^OK > /dev/null; }
 expect_kept() { expect_secrets; within 15 has_no_export; expect_ok; }
 
+# Operators start their applications as soon as the status is OK.
+expect_secrets_at_first_ok() {
+    local end=$((SECONDS + 60))
+    until status_has ^OK > /dev/null 2>&1; do ((SECONDS < end)) || return; done
+    has_secrets 7001
+}
+
 acknowledge_losses() {
     local node
     for node in $(aegis-updates status | grep -oP 'acknowledge-loss \K\w+'); do

@@ -46,6 +46,7 @@ const SUPERVISOR: &str = "\
 
 const WITHOUT_SET_UP: &str = "\
     default: REBOOT expect_kept; rejects_failed_search
+    first-ok: systemctl disable $DAEMON REBOOT within 60 all_up; enable_daemons; expect_secrets_at_first_ok; expect_kept
     off: turn_off export_at_shutdown; systemctl disable $DAEMON REBOOT expect_no_export
     on-again: restore_default REBOOT expect_kept
     leave: leave_and_check";

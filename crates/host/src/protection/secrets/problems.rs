@@ -69,13 +69,16 @@ impl Secrets {
     /// Returns a warning while an import is due after a restart outside a plan. Such a restart does not
     /// shut clients out, so they can request a secret before it is imported.
     pub(crate) fn describe_due_import(&self) -> Option<String> {
-        // After a reboot, the database can serve before the state is read, or has the shutdown's export.
+        // After a reboot, the database can serve before the daemon has read its state, adopted the export
+        // from the shutdown, or recorded the exit of the exported process.
         let has_stop_export = stop_export::path(&self.site.helper).exists();
         let is_due = match self.state_file.published() {
             None => has_stop_export,
             Some(state) => {
                 let carry = state.records.carry_between_restarts()?;
-                has_secrets_to_import(carry) || (has_stop_export && running_holder(carry).is_none())
+                let has_export = carry.holder().is_some() && carry.export().secrets > 0;
+                let has_exited = running_holder(carry).is_none();
+                has_secrets_to_import(carry) || (has_exited && (has_export || has_stop_export))
             }
         };
         is_due.then(|| {
