@@ -31,8 +31,9 @@ async fn long_outage_of_two_databases_rolls_back() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let mut roll = Roll::begin(&cluster).await;
-    // After one kill, a victim is healthy again for a moment. The soak must not end then.
-    let (api, soak) = (&cluster.api, json!({ "deadlines": { "soak": "4s" } }));
+    // After one kill, a victim is healthy again for a moment. The soak must not end then, nor before a
+    // starved test has begun to kill.
+    let (api, soak) = (&cluster.api, json!({ "deadlines": { "soak": "12s" } }));
     let edit = api.request(&api.members[0], "PATCH", "/plans/p-1", Some(&soak), None);
     edit.await.unwrap().into_success("edit").unwrap();
     let order = roll.until_second_enters(Step::Soaking).await;
