@@ -813,7 +813,8 @@ case_cost() { # MEGABYTES
     mv "$(root_of 1)$BACKUPS/latest" "$(root_of 2)/var/admin/archive"
     lab_cut 1 2> /dev/null
     new_node 2 $NEW
-    sampled restore 2 timed restore exits 0 '' try_restore 2 /var/admin/archive
+    # With 3 GB, Aegis can take four minutes to respond after its start.
+    sampled restore 2 timed restore exits 0 '' try_restore 2 /var/admin/archive --verify-deadline 15m
     expect_records 2 1 --models $STORED,vault,shield
 
     step "$1 MB"
