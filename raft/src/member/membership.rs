@@ -128,6 +128,7 @@ impl Member {
         let Ok(_guard) = self.0.membership_lock.try_lock() else {
             return Err(MembershipError::InProgress);
         };
+        self.wait_for_first_commit(deadline).await;
         // An empty change makes openraft leave joint consensus for the new voter set.
         let no_op = ChangeMembers::AddVoterIds(BTreeSet::new());
         self.commit(no_op, retain, deadline).await
@@ -154,6 +155,7 @@ impl Member {
         let Ok(_guard) = self.0.membership_lock.try_lock() else {
             return Err(MembershipError::InProgress);
         };
+        self.wait_for_first_commit(deadline).await;
         let view = self.view();
         if view.role != Role::Leader {
             return Err(MembershipError::NotLeader);
@@ -170,7 +172,6 @@ impl Member {
         retain: bool,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
-        self.wait_for_first_commit(deadline).await;
         let changed = timeout_at(deadline, self.0.raft.change_membership(change, retain)).await;
         let index = match changed {
             Err(_) => return Err(MembershipError::Unknown),
@@ -180,8 +181,8 @@ impl Member {
         self.wait_committed(index, deadline).await
     }
 
-    /// Gives a new leader one election timeout to commit an entry of its own term. openraft rejects
-    /// membership changes until then.
+    /// Gives a new leader one election timeout to commit an entry of its own term. Until then, openraft
+    /// rejects membership changes, and the current membership can appear uncommitted.
     async fn wait_for_first_commit(&self, deadline: Instant) {
         let limit = Duration::from_millis(self.0.timing.election_max_ms);
         let is_ready = |metrics: &RaftMetrics<Types>| {

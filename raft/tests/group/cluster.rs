@@ -285,6 +285,26 @@ async fn restart_restores_the_applied_state() {
     assert_eq!(last_rows.first().unwrap().1, b"more=y");
 }
 
+/// A new leader has not committed its first membership yet. That interval is as short as one disk sync, so the
+/// test tries several clusters.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_leader_accepts_a_membership_change_at_once() {
+    for _ in 0..10 {
+        let mut cluster = TestCluster::with_long_leases();
+        let first = cluster.start(1).await;
+        let second = cluster.start(2).await;
+        let mut progress = first.member.watch();
+        let add = async {
+            let elected = progress.wait_for(|it| it.role == Role::Leader);
+            elected.await.map(drop).unwrap();
+            add_learner(&first, &second).await;
+        };
+        let init = first.member.init(support::node(1, &first.address));
+        tokio::join!(init, add).0.unwrap();
+        assert_eq!(first.member.view().learners, [2].into());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_one_at_a_time() {
     let mut cluster = TestCluster::with_long_leases();
