@@ -12,6 +12,9 @@ use aws_lc_rs::digest::{Context, SHA256};
 /// shows its parent's command line, but only for far less than this.
 const RECHECK_FOR_MS: u64 = 1_000;
 
+/// How much of a command line is searched for a data directory.
+const COMMAND_LINE_BYTES_MAX: usize = 8 << 10;
+
 /// The subcommand of the built-in supervisor. Its command line may repeat the database's arguments,
 /// so it must be excluded.
 const SUPERVISOR_SUBCOMMAND: &str = "run-database";
@@ -75,8 +78,11 @@ impl Scanner {
 
     /// Returns the index of the watched directory that the process uses, if any.
     fn directory_of(&self, pid: u32) -> Option<usize> {
-        let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let text = String::from_utf8_lossy(&bytes);
+        // Read only once. Across an `exec`, two reads would return parts of two command lines.
+        let mut bytes = [0; COMMAND_LINE_BYTES_MAX];
+        let mut file = File::open(format!("/proc/{pid}/cmdline")).ok()?;
+        let length = file.read(&mut bytes).ok()?;
+        let text = String::from_utf8_lossy(&bytes[..length]);
         // Skip a rehearsal. It has the database's arguments but runs from a private tmpfs.
         if text.starts_with("/dev/shm/") {
             return None;
