@@ -216,8 +216,8 @@ impl Package<'_> {
             .arg("-r")
             .args(EXAMPLE_DIRECTORIES.map(|directory| self.workspace.join(directory)))
             .arg(root.join("usr/share/doc/aegis-updates/examples")))?;
-        shell(root, "find usr -name .gitignore -delete")?;
         self.install_documentation(&program, &root.join("usr/share"))?;
+        shell(root, "find usr -name .gitignore -delete")?;
         let prefix = root.join("usr");
         let checksums = shell(
             &prefix,
@@ -277,9 +277,10 @@ impl Package<'_> {
         if release_notes.exists() {
             self.install_file(&release_notes, &documentation, 0o644)?;
         }
+        // The manual links to files in the other two directories.
         run(Command::new("cp")
             .arg("-r")
-            .arg(self.workspace.join("docs"))
+            .args(["docs", "deploy", "examples"].map(|name| self.workspace.join(name)))
             .arg(&documentation))?;
         for (shell, path) in COMPLETIONS {
             let script = capture_stdout(Command::new(program).args(["completions", shell]))?;
@@ -414,7 +415,9 @@ mod tests {
                 "sha256sum --check SHA256SUMS
                 mkdir prefix; tar -C prefix {TAR_OPTIONS} -xf {}
                 prefix/bin/aegis-updates
-                test -f prefix/lib/systemd/system/aegis-updates@.service",
+                test -f prefix/lib/systemd/system/aegis-updates@.service
+                cd prefix/share/doc/aegis-updates/docs/guides
+                ls ../../deploy/haproxy/haproxy.cfg ../../examples/approver.py > /dev/null",
                 archives.tarball.display()
             );
             assert_eq!(shell(&out, &unpack).unwrap().lines().count(), 2);
