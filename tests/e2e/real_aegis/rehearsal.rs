@@ -6,6 +6,7 @@ use std::path::Path;
 use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::programs::words;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 use super::node::{Node, PLAN_FLAGS};
@@ -106,13 +107,18 @@ async fn combined_output_has_each_finding_once() {
 }
 
 /// Starts a node with a collection of 69 MB. Aegis 0.3.0 compresses it, and can then no longer load it.
+/// It does load the other collection, of 1 MB.
 async fn start_with_large_collection(release: &Release) -> Node {
     let node = Node::configure("127.0.0.1", &[], false);
     let document =
         |id| serde_json::json!({ "_id": format!("d{id}"), "text": "a".repeat(1_000_000) });
-    let documents = serde_json::to_vec(&Vec::from_iter((0..69).map(document))).unwrap();
-    fs::create_dir_all(node.path("data/documents")).unwrap();
-    fs::write(node.path("data/documents/large.json"), documents).unwrap();
+    let directory = node.path("data/documents");
+    fs::create_dir_all(&directory).unwrap();
+    for (name, megabytes) in [("large.json", 69), ("small.json", 1)] {
+        let documents = Vec::from_iter((0..megabytes).map(document));
+        let json = serde_json::to_vec(&documents).unwrap();
+        fs::write(directory.join(name), json).unwrap();
+    }
     let node = node.launch(release).await;
     await_ok(&node).await;
     node
@@ -131,13 +137,15 @@ async fn release_that_cannot_load_what_it_saves_is_refused() {
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn drain_needs_consent_if_the_next_start_would_skip_a_file() {
     let node = start_with_large_collection(&prebuilt_server(NEW)).await;
-    let is_compressed = async || {
-        let file = fs::read(node.path("data/documents/large.json")).unwrap();
-        file.starts_with(b"NCZL")
-    };
-    wait_until(WAIT_TIMEOUT, "the first save has ended", is_compressed).await;
+    for path in ["data/documents/large.json", "data/documents/small.json"] {
+        let is_compressed = async || fs::read(node.path(path)).unwrap().starts_with(b"NCZL");
+        wait_until(WAIT_TIMEOUT, "the first save has ended", is_compressed).await;
+    }
     let drain = "node drain n1 --reason patch --wait --allow-downtime --drain-grace 0s";
     let refusal = ["documents/large.json", "--accept-loss documents"];
+    let check = node.run("cluster can-stop n1").await;
+    assert_output(&check, FAILED, &refusal);
+    assert!(!words(&check).contains("small.json"), "{check:?}");
     assert_output(&node.run(drain).await, FAILED, &refusal);
     let accepted = node.run(&format!("{drain} --accept-loss documents")).await;
     assert_output(&accepted, 0, &["n1 is drained"]);

@@ -37,6 +37,9 @@ pub struct ModelState {
     /// Records reach the files only with the periodic save and at a clean stop.
     pub saves_late: bool,
     pub expiring: Option<Expiring>,
+    /// The files that the binary is known to skip at its next start, although it has saved them itself.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unloadable: BTreeSet<String>,
 }
 
 /// The records that have a time to live (TTL). The ordinary counts omit them, because they can expire
@@ -51,6 +54,15 @@ pub struct Expiring {
 }
 
 impl Reading {
+    /// Returns the loss of the `unloadable` files whose records this running database has.
+    pub fn unloadable(&self) -> Vec<Loss> {
+        let loss = |(model, state): (&String, &ModelState)| {
+            let unread = self.unread_files.get(model).cloned().unwrap_or_default();
+            Loss::of_files(model, Vec::from_iter(&state.unloadable - &unread))
+        };
+        self.states.iter().filter_map(loss).collect()
+    }
+
     /// Whether the binary is known to have no route for the model. `states` has an entry for each model
     /// that the host tried to count, and `models` only for those that have a route.
     pub fn lacks(&self, model: &str) -> bool {
@@ -182,7 +194,7 @@ mod tests {
             filled_at_stop: Some(filled.clone()),
             filled,
             saves_late: true,
-            expiring: None,
+            ..ModelState::default()
         };
         Reading {
             states: [("objects".to_owned(), state)].into(),

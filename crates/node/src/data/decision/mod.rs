@@ -99,8 +99,8 @@ pub(super) fn decide_after_stop(facts: &Facts, start: &Start) -> Result<Start, S
 pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
     let erased = match facts.layout.storage {
         Storage::Memory => without_directory(facts)?,
-        Storage::Directory if !facts.task.policy.skip_rehearsal => lost_at_next_start(facts)?,
-        Storage::Directory | Storage::Unknown => Vec::new(),
+        Storage::Directory => lost_at_next_start(facts)?,
+        Storage::Unknown => Vec::new(),
     };
     let losses = add_exit_losses(facts, erased, None);
     let mut decided = require_consent(facts, keep_files(losses));

@@ -29,11 +29,15 @@ pub(super) fn lost_at_second_start(
     }
 }
 
-/// Returns the files of the running database from which its next start would load no record.
+/// Returns the files of the running database from which its next start would load no record. Without a
+/// rehearsal, it finds only those that the host has recognized by their headers.
 pub(crate) fn lost_at_next_start(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let Some(live) = facts.counted() else {
         return Ok(Vec::new());
     };
+    if facts.task.policy.skip_rehearsal {
+        return Ok(live.unloadable());
+    }
     let outcome = facts.ask_for_trial(Trial::new(&facts.files(), &[facts.task.target]))?;
     match outcome.reading() {
         Ok(next) => Ok(unread(facts, live, next, &outcome.torn)),

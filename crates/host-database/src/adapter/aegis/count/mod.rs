@@ -33,6 +33,7 @@ pub(crate) use self::requests::{
 pub use self::tables::live_rows::RowCounter;
 use super::Aegis;
 use super::survey::Survey;
+use super::survey::oversized::LIMITED_VERSIONS;
 use super::vault::VAULT_MODEL;
 use crate::adapter::inventory::{Counter, no_count};
 
@@ -147,7 +148,19 @@ impl Aegis {
             survey.describe_model(model, &mut reading);
         }
         survey.describe_files(&mut reading);
+        if !survey.oversized.is_empty() && self.limits_collections().await? {
+            let state = reading.states.entry(DOCUMENTS.name.to_owned()).or_default();
+            state.unloadable.clone_from(&survey.oversized);
+        }
         Ok((reading, survey))
+    }
+
+    /// Whether the server's version cannot load an oversized collection. Fails if the version is unknown.
+    async fn limits_collections(&self) -> Result<bool, DataError> {
+        let health = self.health().await;
+        let detail = health.detail;
+        let version = health.version.ok_or(DataError::Unhealthy { detail })?;
+        Ok(version.starts_with(LIMITED_VERSIONS))
     }
 
     /// Counts all stored models but the graph, concurrently.

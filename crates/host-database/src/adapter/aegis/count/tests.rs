@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::listing::PAGE_RECORDS;
 use super::*;
 use crate::adapter::aegis::AegisSettings;
+use crate::adapter::aegis::survey::oversized::tests::frame;
 use crate::adapter::{Adapter, RejoinEvidence};
 use crate::copies::DataDir;
 
@@ -38,8 +39,18 @@ async fn serve(routes: Vec<(&str, MethodRouter)>) -> Aegis {
 
 /// Counts a server whose data directory has one compressed file.
 async fn count(aegis: Aegis, file: &str) -> Result<Reading, DataError> {
+    count_with_content(aegis, file, b"NCZL").await
+}
+
+async fn count_with_content(
+    aegis: Aegis,
+    file: &str,
+    content: &[u8],
+) -> Result<Reading, DataError> {
     let (adapter, directory) = (Adapter::Aegis(aegis), tempfile::tempdir().unwrap());
-    std::fs::write(directory.path().join(file), "NCZL").unwrap();
+    let path = directory.path().join(file);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, content).unwrap();
     let survey = adapter.survey(&DataDir::open(directory.path(), None).unwrap());
     let context = Context {
         server: Server::Trial,
@@ -87,6 +98,17 @@ async fn key_with_a_ttl_shows_that_its_compressed_file_was_read() {
     assert!(reading.unread_files["keys"].is_empty());
     let expiring = reading.states["keys"].expiring.unwrap();
     assert_eq!((expiring.count, expiring.last_expiry_unix_ms), (1, 61_500));
+}
+
+#[tokio::test]
+async fn oversized_collection_fails_the_count_if_the_version_is_unknown() {
+    let count = async |json_bytes| {
+        let without_health = serve(vec![("documents/collections", fixed(json!([])))]).await;
+        count_with_content(without_health, "documents/orders.json", &frame(json_bytes)).await
+    };
+    count(1 << 20).await.unwrap();
+    let error = count(65 << 20).await.unwrap_err();
+    assert!(matches!(error, DataError::Unhealthy { .. }), "{error}");
 }
 
 /// Aegis copies the graph when the request arrives, so an early request would miss a later loss.

@@ -5,6 +5,7 @@
 pub(super) mod database;
 pub(crate) mod exit;
 pub(crate) mod model_files;
+pub(super) mod oversized;
 pub(super) mod series;
 pub(super) mod settled;
 pub(crate) mod sql_digest;
@@ -47,6 +48,9 @@ pub struct Survey {
     models: BTreeMap<String, ModelFiles>,
     /// The collections that have a file.
     collections: BTreeSet<String>,
+    /// The files of the collections that Aegis 0.3 cannot load: too large, or with a damaged header.
+    #[serde(default)]
+    pub(super) oversized: BTreeSet<String>,
     /// The SQL databases other than the default one.
     pub(super) databases: BTreeMap<String, Stored<Database>>,
     pub(super) series: Option<Stored<Outline>>,
@@ -102,6 +106,9 @@ impl Survey {
         for name in &collections {
             if let Some(file) = settled::read(data, name, Extent::Ends, Json::of)? {
                 survey.add_encoding(DOCUMENTS.name, file.first_byte);
+                if file.content.is_none() && oversized::may_be_oversized(data, name)? {
+                    survey.oversized.insert(name.clone());
+                }
             }
         }
         for name in json_files(data, SQL.file())? {

@@ -21,6 +21,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// How long a file may keep changing before the read fails.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
+const HEAD_BYTES: u64 = 16 << 10;
 
 /// A file as it was between two writes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -40,6 +41,8 @@ pub(crate) enum Extent {
     Whole,
     /// The first and the last 16 bytes.
     Ends,
+    /// The first `HEAD_BYTES`.
+    Head,
 }
 
 impl<T> Stored<T> {
@@ -122,6 +125,7 @@ pub(super) fn read_extent(mut file: &File, extent: Extent, bytes: u64) -> io::Re
             file.seek(io::SeekFrom::Start(bytes - 16))?;
             file.take(16).read_to_end(&mut text)?
         }
+        Extent::Head => file.take(HEAD_BYTES).read_to_end(&mut text)?,
         Extent::Ends | Extent::Whole => file.read_to_end(&mut text)?,
     };
     Ok(text)
