@@ -6,7 +6,7 @@
 #   drill systemd|pm2 users|no-users BACKUPS MEGABYTES [old|new]   Backs up under writes, and restores each archive on a new host
 #   drills                           30 such backups, five of them with 300 MB
 #   replacement [old-address]        Replaces one of three replicating hosts
-#   faults GROUP...                  The groups are backup, restore, access, version and plans
+#   faults GROUP...                  The groups are backup, restore, slow, access, version and plans
 #   busy                             Backs up while clients keep rewriting a large file
 #   cost MEGABYTES                   Measures time and memory
 #
@@ -258,12 +258,18 @@ trial_pids() {
 }
 
 has_no_trial() { [ -z "$(trial_pids)" ]; }
-suspend_trial() { local pids; mapfile -t pids < <(trial_pids); on 1 kill -STOP "${pids[@]}"; }
+
+# The loop runs inside the host, because entering a busy host can take longer than a trial.
+suspend_trial() {
+    local suspend="pgrep -x aegis-server | grep -vx $known_pid | xargs kill -STOP 2> /dev/null"
+    on 1 timeout 120 sh -c "until $suspend; do sleep 0.01; done" ||
+        fail "no trial has started. The command said: $(cat "$LAB/background")"
+}
 
 # Holds a backup while the daemon checks its copy, as a database with a slow start would.
 start_backup_until_trial() {
     start node backup $BACKUPS --recipient "$recipient"
-    await suspend_trial
+    suspend_trial
 }
 
 # Holds a backup while the command writes its archive, by not reading the rest of it from `pipe`.
@@ -460,6 +466,11 @@ faults_backup() {
     exits 1 'no archive was written.*No space left on device' on 1 sh -c "aegis-updates node backup - --recipient $recipient > /dev/full"
     expect_no_trace
 
+    step 'a destination in the data directory'
+    exits 2 'no archive was written.*part of the data' try_backup 1 $DATA/documents
+    ! on 1 ls -A $DATA/documents | grep -E 'unfinished|age$' || fail 'a file was left in the data directory'
+    expect_no_trace
+
     step 'a full data disk'
     fill_data_disk
     exits 3 'no archive was written.*needs [0-9]+ MiB of free space' try_backup 1
@@ -615,6 +626,28 @@ faults_restore() {
 
     step 'the second restore has also kept the replaced files'
     undo_restore
+}
+
+has_new_process() { [[ $(main_pid 1 aegis) != @(0|$known_pid) ]]; }
+
+# Suspends Aegis in the trial and after the restart, as a large archive would delay it in both.
+faults_slow() {
+    node_with_records $NEW
+    back_up 1 archive
+    send_archive 1 archive
+    refuse_without_consent 1 /var/admin/archive
+
+    step 'a node that needs over two minutes to load the archive is restored'
+    start node restore /var/admin/archive --identity /var/admin/key --yes "${QUICK[@]}" "${consent[@]}"
+    suspend_trial
+    sleep 15
+    on 1 pkill -CONT -x aegis-server
+    await has_new_process
+    on 1 systemctl kill --kill-whom=main -s STOP aegis
+    sleep 150
+    on 1 systemctl kill --kill-whom=main -s CONT aegis
+    finish 0 'not healthy yet.*plan p-1 completed'
+    expect_restored 1 1 archive --models "$STORED,vault,shield"
 }
 
 faults_access() {
@@ -813,8 +846,7 @@ case_cost() { # MEGABYTES
     mv "$(root_of 1)$BACKUPS/latest" "$(root_of 2)/var/admin/archive"
     lab_cut 1 2> /dev/null
     new_node 2 $NEW
-    # With 3 GB, Aegis can take four minutes to respond after its start.
-    sampled restore 2 timed restore exits 0 '' try_restore 2 /var/admin/archive --verify-deadline 15m
+    sampled restore 2 timed restore exits 0 '' try_restore 2 /var/admin/archive
     expect_records 2 1 --models $STORED,vault,shield
 
     step "$1 MB"

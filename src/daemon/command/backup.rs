@@ -21,7 +21,7 @@ use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::{DataDirectory, Identity};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::local_daemon::connect;
 use super::{fail, read_valid_config};
@@ -186,6 +186,7 @@ pub(super) async fn restore(args: RestoreArgs, mut globals: Globals) -> Result<E
     };
     begun.map_err(failed)?;
     let announce = || note!("unpacking the archive, and starting the installed binary on it");
+    let check_began = Instant::now();
     if let Err(error) = connection.unpack(archive, announce).await {
         let exit = report("nothing was restored", &error);
         if let Error::Refused(why) = &error
@@ -209,7 +210,13 @@ pub(super) async fn restore(args: RestoreArgs, mut globals: Globals) -> Result<E
         describe(&manifest),
     );
     let ran = args
-        .run_plan(globals, node.name(), &manifest.copy(), &description)
+        .run_plan(
+            globals,
+            node.name(),
+            &manifest.copy(),
+            check_began.elapsed(),
+            &description,
+        )
         .await;
     ran.map_err(|failure| failure.report())
 }
@@ -284,6 +291,7 @@ fn report(consequence: &str, error: &Error) -> Exit {
         | Error::MixedRecipients
         | Error::Recipients(_)
         | Error::NotAFile(_)
+        | Error::InDataDirectory(_)
         | Error::InvalidIdentity(_) => Exit::Usage,
         Error::WrongKey
         | Error::NotAnArchive

@@ -72,6 +72,12 @@ mod long {
 
     #[test]
     #[ignore = "needs the package and root: cargo xtask suites backups"]
+    fn restore_waits_for_a_node_that_loads_slowly() {
+        run("faults slow");
+    }
+
+    #[test]
+    #[ignore = "needs the package and root: cargo xtask suites backups"]
     fn node_without_files_or_a_readable_vault_is_refused() {
         run("faults access");
     }

@@ -180,6 +180,8 @@ pub enum NodeVerb {
     ///
     /// Run this as root on the host itself. It checks the archive with the installed binary, and then restores
     /// it in a restart of the node. The replaced files are kept as a copy, but the replaced values of secrets are not.
+    ///
+    /// The default `--verify-deadline` is longer than in a roll, by five times the duration of the check.
     Restore(Box<RestoreArgs>),
     /// List the copies of a node's data directory
     ///

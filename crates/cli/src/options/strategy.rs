@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::HookName;
-use aegis_updates_model::plans::deadlines::InFlight;
+use aegis_updates_model::plans::deadlines::{Deadlines, InFlight};
 use aegis_updates_model::plans::max_unavailable::AtOnce;
 use aegis_updates_model::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
@@ -98,6 +98,15 @@ pub(crate) struct StrategyArgs {
     /// During this time, an operator can prevent the rollback with `plan pause`.
     #[arg(long, value_name = "DURATION", hide = true)]
     rollback_notice: Option<Millis>,
+}
+
+impl StrategyArgs {
+    /// Extends the default verify deadline by `extra`. A deadline that the operator has set is kept.
+    pub(crate) fn with_longer_verification(mut self, extra: Millis) -> Self {
+        let extended = Millis(Deadlines::default().verify.0.saturating_add(extra.0));
+        self.deadlines.verify.get_or_insert(extended);
+        self
+    }
 }
 
 /// The strategy flags of an update, including those that a restart or a drain does not take.

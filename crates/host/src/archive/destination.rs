@@ -46,16 +46,35 @@ impl Destination {
         }
     }
 
+    fn directory(&self) -> Option<&Path> {
+        match self {
+            Self::StandardOutput => None,
+            Self::File(path) => Some(files::parent(path)),
+            Self::Directory(path) => Some(path),
+        }
+    }
+
+    /// Fails if the destination is a part of the data directory `data` that its `copy` includes. A copy
+    /// omits some parts, such as Aegis's own backups.
+    pub(super) fn check_outside(&self, data: &Path, copy: &Path) -> Result<(), Error> {
+        let Some(directory) = self.directory() else {
+            return Ok(());
+        };
+        let resolve = |path: &Path| fs::canonicalize(path).map_err(io_context("find", path));
+        let directory = resolve(directory)?;
+        let entry = directory.strip_prefix(resolve(data)?);
+        if entry.is_ok_and(|entry| copy.join(entry).exists()) {
+            return Err(Error::InDataDirectory(directory));
+        }
+        Ok(())
+    }
+
     /// Opens the output. A node's unfinished files all have one name, so that its next backup replaces
     /// the file of one that was killed.
     pub(super) fn open(&self, node: &str) -> Result<(File, Option<Unfinished>), Error> {
-        let directory = match self {
-            Self::StandardOutput => {
-                let output = io::stdout().as_fd().try_clone_to_owned();
-                return Ok((output.map_err(Error::Write)?.into(), None));
-            }
-            Self::File(path) => files::parent(path),
-            Self::Directory(path) => path,
+        let Some(directory) = self.directory() else {
+            let output = io::stdout().as_fd().try_clone_to_owned();
+            return Ok((output.map_err(Error::Write)?.into(), None));
         };
         let path = directory.join(format!(".{node}.unfinished"));
         let file = files::create_exclusive(&path, 0o600);

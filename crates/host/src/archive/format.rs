@@ -234,16 +234,19 @@ impl Archive {
         let file = File::open(path).map_err(io_context("open", path))?;
         let decryptor = age::Decryptor::new_buffered(BufReader::with_capacity(BUFFER_BYTES, file))?;
         let mut rest = decryptor.decrypt(keys.iter().map(|it| &**it as &dyn age::Identity))?;
-        // A failure to decrypt the first chunk is damage, and must not be taken for another kind of file.
+        // A tar file begins with the name of its first entry. If that is the manifest, any error is damage.
         let mut start = Vec::new();
         rest.by_ref()
-            .take(1)
+            .take(MANIFEST.len() as u64)
             .read_to_end(&mut start)
             .map_err(Error::Damaged)?;
+        if start != MANIFEST.as_bytes() {
+            return Err(Error::NotAnArchive);
+        }
         let mut rest: Box<dyn Read + Send> = Box::new(io::Cursor::new(start).chain(rest));
 
         let manifest: serde_json::Value =
-            read_document(&mut rest, MANIFEST).map_err(|_| Error::NotAnArchive)?;
+            read_document(&mut rest, MANIFEST).map_err(Error::Damaged)?;
         match manifest["format"].as_u64() {
             Some(format) if format > FORMAT.into() => return Err(Error::TooNew(format)),
             _ => {}

@@ -48,6 +48,8 @@ pub enum Error {
     Recipients(#[from] age::EncryptError),
     #[error("{} is neither a file nor a directory; to write to standard output, pass -", .0.display())]
     NotAFile(PathBuf),
+    #[error("{} is part of the data, so every later archive would contain this one; choose another directory", .0.display())]
+    InDataDirectory(PathBuf),
     #[error("cannot write the archive: {0}")]
     Write(io::Error),
     #[error("{} must hold a private key of age without a passphrase, as `age-keygen` writes it", .0.display())]
@@ -117,7 +119,9 @@ impl Connection {
         let snapshot: Snapshot = self.response().await?;
         // The listing reaches the copy through the store's handle, which must stay open.
         let store = CopyStore::open(&snapshot.location.path)?;
-        let data = Listing::of(&store.files_of(&CopyId::of_backup())?.directory)?;
+        let copy = store.files_of(&CopyId::of_backup())?.directory;
+        destination.check_outside(&snapshot.location.path, &copy)?;
+        let data = Listing::of(&copy)?;
         let manifest = describe(&snapshot, &data, cluster, node);
 
         let described = manifest.clone();

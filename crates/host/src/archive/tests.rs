@@ -14,6 +14,7 @@ use age::x25519::Identity;
 use tempfile::TempDir;
 
 use super::Error;
+use super::destination::Destination;
 use super::format::{self, Archive, FORMAT, Listing, Manifest, Memory, Recipient};
 
 /// A directory with a key, a node's files and their archive.
@@ -151,6 +152,37 @@ fn every_truncation_and_every_changed_byte_is_refused() {
             at < 1_000 || matches!(error, Error::Damaged(_)),
             "change at {at}: {error}"
         );
+    }
+}
+
+#[test]
+fn cut_within_a_large_manifest_is_damage() {
+    let sample = Sample::new();
+    let large = Manifest {
+        cluster: "c".repeat(200_000),
+        ..manifest(0)
+    };
+    let cut = sample.unpack(&sample.forge(&large, &[])[..100_000]);
+    assert!(matches!(cut, Err(Error::Damaged(_))));
+}
+
+#[test]
+fn destination_must_not_be_in_the_copied_data() {
+    let root = TempDir::new().unwrap();
+    let path = |name: &str| root.path().join(name);
+    for name in ["data/documents", "data/backups", "data2", "copy/documents"] {
+        fs::create_dir_all(path(name)).unwrap();
+    }
+    std::os::unix::fs::symlink("data", path("link")).unwrap();
+    let check = |name| {
+        let destination = Destination::of(&path(name)).unwrap();
+        destination.check_outside(&path("link"), &path("copy"))
+    };
+    for name in ["data", "data/new", "link/new", "data/documents"] {
+        assert!(matches!(check(name), Err(Error::InDataDirectory(_))));
+    }
+    for name in ["data/backups", "data2", "new"] {
+        check(name).unwrap();
     }
 }
 
