@@ -63,10 +63,7 @@ async fn full_disk_stops_member_without_losing_writes() {
 async fn full_disk_of_exited_leader_is_named_until_space_returns() {
     require_root();
     let mut cluster = control::cluster().await;
-    cluster.kill_daemon("n2").await;
-    let disk = Disk::mount_under(&host(&cluster, "n2").directory, DiskFault::FileSystemFull);
-    cluster.start_daemon("n2").unwrap();
-    control::wait_until_members_agree(&cluster).await;
+    let disk = move_to_small_disk(&mut cluster, "n2", DiskFault::FileSystemFull).await;
     make_leader(&cluster, "n2").await;
     disk.fill(0);
     write_until_exit(&mut cluster, "n2").await.unwrap();
@@ -77,6 +74,23 @@ async fn full_disk_of_exited_leader_is_named_until_space_returns() {
     cluster.start_daemon("n2").unwrap();
     wait_for_output(&cluster, "n1", "status", "OK ").await;
     kill_processes_under(cluster.directory());
+}
+
+/// Restarts a member with its data directory on a new disk.
+async fn move_to_small_disk(cluster: &mut Cluster, name: &str, kind: DiskFault) -> Disk {
+    // A new member copies its database's binary. If the disk filled up meanwhile, the member would
+    // delete the partial copy, and the disk would no longer be full.
+    let directory = host(cluster, name).directory.clone();
+    wait_until(WAIT_TIMEOUT, "the binary is backed up", async || {
+        let backups = fs::read_dir(directory.join("updater/backups")).unwrap();
+        backups.flatten().any(|it| it.path().extension().is_none())
+    })
+    .await;
+    cluster.kill_daemon(name).await;
+    let disk = Disk::mount_under(&directory, kind);
+    cluster.start_daemon(name).unwrap();
+    control::wait_until_members_agree(cluster).await;
+    disk
 }
 
 /// Runs a command on a member until it prints `expected`, however its lines are wrapped.
@@ -111,10 +125,7 @@ async fn fill_disk_and_recover(
     let names = cluster.names();
     let has_wanted_role = |name: &String| (*name == leader_name) == is_leader;
     let name = names.into_iter().find(has_wanted_role).unwrap();
-    cluster.kill_daemon(&name).await;
-    let disk = Disk::mount_under(&host(cluster, &name).directory, kind);
-    cluster.start_daemon(&name).unwrap();
-    control::wait_until_members_agree(cluster).await;
+    let disk = move_to_small_disk(cluster, &name, kind).await;
     if is_leader {
         make_leader(cluster, &name).await;
     }
