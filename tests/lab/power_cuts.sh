@@ -86,7 +86,7 @@ recover() { # SCENARIO
     if [ "$1" = rollback ]; then ((code == 0)) || has_ended_with_loss; fi
     # The deleted keys can be restored only at the cost of the newer ones. That must not cost a document.
     if [[ $1 == automatic-rollback && $code == 13 ]] && remedy=$(grep -m 1 -oP 'aegis-updates rollback \S+ --accept-loss keys(?= --accept-loss-on|$)' status.log); then
-        type_command "$remedy"
+        type_command "$remedy" || has_ended_with_loss
     fi
     check_and_write
 
