@@ -145,10 +145,14 @@ impl Member {
 
 #[tokio::test]
 #[ignore = "needs root, strace and libfaketime: cargo xtask test --real"]
-async fn conversion_resumes_after_a_kill_at_every_write() {
-    for fixture in [FORMAT_1, PREVIOUS_RELEASE] {
-        Member::unpack(fixture).await.kill_at_every_write();
-    }
+async fn conversion_of_format_1_resumes_after_a_kill_at_every_write() {
+    Member::unpack(FORMAT_1).await.kill_at_every_write();
+}
+
+#[tokio::test]
+#[ignore = "needs root, strace and libfaketime: cargo xtask test --real"]
+async fn conversion_of_previous_release_resumes_after_a_kill_at_every_write() {
+    Member::unpack(PREVIOUS_RELEASE).await.kill_at_every_write();
 }
 
 #[tokio::test]
